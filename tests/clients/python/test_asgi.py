@@ -421,9 +421,9 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
 
 
 @pytest.mark.parametrize("has_event", [True, False])
-@pytest.mark.parametrize("work", ["committed", "committed in part", "open"])
+@pytest.mark.parametrize("work", ["committed", "open", "elsewhere"])
 @pytest.mark.parametrize("yields", ["nothing", "session", "engine", "unknown"])
-def test_no_caller_has_a_response_while_a_kill_would_lose_its_event(app, keyed_router, cluster, engine, yields, work, has_event):
+def test_a_response_with_events_waits_for_its_task_only_if_nothing_shows_a_commit(app, keyed_router, cluster, engine, yields, work, has_event):
     session, sent, at_task = Session(engine), [], []
 
     def opened():
@@ -433,11 +433,10 @@ def test_no_caller_has_a_response_while_a_kill_would_lose_its_event(app, keyed_r
 
     @keyed_router.post("/", dependencies=[Depends(opened)])
     def pay(request: Request, tasks: BackgroundTasks):
-        session.add(Order())
-        if work != "open":
-            session.commit()
-        if work == "committed in part":
+        if work != "elsewhere":
             session.add(Order())
+        if work == "committed":
+            session.commit()
         if has_event:
             request.state.onceward.publish("paid", {})
         tasks.add_task(lambda: at_task.extend([bool(sent), bool(cluster.messages)]))
@@ -447,33 +446,57 @@ def test_no_caller_has_a_response_while_a_kill_would_lose_its_event(app, keyed_r
 
     app.include_router(keyed_router)
     assert asyncio.run(in_process(watched).post("/", headers=KEYED)).status_code == 200
-    is_stored = has_event and work == "committed" and yields != "unknown"
-    # A kill rolls an open transaction back, unless the dependency hides what else it has committed.
-    has_nothing_to_lose = not has_event or (work == "open" and yields != "unknown")
-    assert (at_task, len(cluster.messages)) == ([is_stored or has_nothing_to_lose, is_stored], has_event)
+    waits = has_event and work == "elsewhere" and yields in ("nothing", "unknown")
+    is_stored = has_event and work != "open" and not waits
+    assert (at_task, len(cluster.messages)) == ([not waits, is_stored], has_event)
 
 
-def test_a_long_stream_with_an_event_ends_only_once_it_is_stored(app, keyed_router, cluster):
-    events_at_end = []
+@pytest.mark.parametrize("parts", [[300_001], [300_000, 1]])
+@pytest.mark.parametrize("headers", [{}, {"content-length": "300001"}])
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_long_stream_with_an_event_ends_only_once_it_is_stored(app, keyed_router, cluster, is_known, headers, parts):
+    events_at_end, events_at_task, sent = [], [], bytearray()
 
     def opened():
-        yield Collection()
+        yield httpx.Client() if is_known else Collection()
 
     @keyed_router.post("/", dependencies=[Depends(opened)])
     def pay(request: Request):
         request.state.onceward.publish("paid", {})
-        return StreamingResponse(iter([b"a" * 300_000, b"b"]), background=BackgroundTask(int))
+        task = BackgroundTask(lambda: events_at_task.append(len(cluster.messages)))
+        return StreamingResponse(map(bytes, parts), headers=headers, background=task)
 
     async def watched(scope, receive, send):
         async def send_watched(message):
-            if message.get("more_body") is False:
+            sent.extend(message.get("body", b""))
+            if message.get("more_body") is False or (headers and len(sent) == 300_001):
                 events_at_end.append(len(cluster.messages))
             await send(message)
 
         await app(scope, receive, send_watched)
 
     app.include_router(keyed_router)
-    assert (len(asyncio.run(in_process(watched).post("/", headers=KEYED)).content), events_at_end) == (300_001, [1])
+    assert len(asyncio.run(in_process(watched).post("/", headers=KEYED)).content) == 300_001
+    assert (set(events_at_end), events_at_task) == ({1}, [is_known])
+
+
+def test_a_response_is_stored_once_a_task_has_committed_the_connection(app, keyed_router, cluster, engine, serve):
+    has_seen_event = threading.Event()
+
+    def opened():
+        with engine.connect() as connection:
+            yield connection
+
+    @keyed_router.post("/")
+    def pay(request: Request, tasks: BackgroundTasks, connection: Annotated[Any, Depends(opened)]):
+        connection.execute(text("INSERT INTO orders VALUES (1)"))
+        request.state.onceward.publish("paid", {})
+        tasks.add_task(connection.commit)
+        tasks.add_task(wait_until, lambda: cluster.messages)
+        tasks.add_task(has_seen_event.set)
+
+    app.include_router(keyed_router)
+    assert (post_key(serve(app), "k"), has_seen_event.wait(100)) == (200, True)
 
 
 @pytest.mark.parametrize("value", [None, (object(), object())])

@@ -288,8 +288,7 @@ def test_a_wrapper_hides_no_open_transaction(shop: Shop, kind: str, commits: boo
             yield value
             value.commit()
 
-    # Nothing shows what else a unit of work has to commit.
-    assert is_stored_before_task(shop, opened) == (commits and kind == "raw connection")
+    assert is_stored_before_task(shop, opened) == commits
 
 
 @pytest.mark.parametrize("kind", ["yielded", "with a task", "its own"])

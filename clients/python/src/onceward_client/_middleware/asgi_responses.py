@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -26,8 +27,8 @@ _BODIES = ("http.response.body", "websocket.http.response.body")
 _LIMIT_HEADERS = {name.encode() for name in NAMES}
 
 _DELAYED = (
-    "%s %r responds only after its background tasks, because it has events and a dependency may yet commit: give its "
-    'dependencies with yield scope="function"'
+    "%s %r responds only after its background tasks, because it has events and a dependency may yet commit. A kill "
+    "during a task loses them: publish them with `transaction`, or give the key a `database`"
 )
 
 # An event loop keeps only weak references to its tasks.
@@ -180,8 +181,8 @@ class HeldResponse:
     """Holds a response back until it is stored. Until then, the application does not learn that the client has left.
 
     It is stored after the application's clean-up, which may commit. But the client can't wait for background tasks or a long
-    stream. Then it is stored at once, unless a transaction may be open. In that case, the client gets it first, but only if a
-    kill can't leave committed work without its events.
+    stream. Then it is stored at once, unless a transaction may be open. If one is, the client gets it first, since a kill
+    rolls the work back. If nothing can tell, a response with events waits for the tasks.
     """
 
     def __init__(self, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send) -> None:
@@ -189,15 +190,16 @@ class HeldResponse:
         self._request_body, self._receive, self._send = body, receive, send
         #: The last message of a response that is not stored yet.
         self._last: Message | None = None
-        #: The end of a long stream, while it waits for the same.
-        self._end: Message | None = None
+        #: The messages that complete a long stream, while they wait for the same.
+        self._end: list[Message] = []
+        self._bytes_left = math.inf
         self._start: Message = {}
         self._body = bytearray()
         self._finished, self._storing, self._looking = asyncio.Event(), asyncio.Lock(), asyncio.Lock()
         self._is_replaced = False
         self._commits = current_commits()
         # A commit before the attempt, as of the authentication, says nothing about the handler's work.
-        self._commits.has_committed = False
+        self._commits.has_committed = self._commits.has_written = False
         #: Whether dependencies may get the error of a task. Until the handler's work is committed, they would roll that back.
         self._lets_errors_pass = True
         #: Whether the response waits for a transaction of SQLAlchemy, which a task may commit.
@@ -223,10 +225,8 @@ class HeldResponse:
     async def send(self, message: Message) -> None:
         if self._is_replaced:
             return
-        is_end = message["type"] == "http.response.body" and not message.get("more_body")
-        if is_end and self.is_sent and self._last is not None and self.has_tasks and self._must_be_stored_first():
-            self._end = message
-            return
+        if self.is_sent and message["type"] == "http.response.body":
+            return await self._send_body(message)
         if self.is_sent or message["type"] not in ("http.response.start", "http.response.body"):
             return await self._send(message)
         if message["type"] == "http.response.start":
@@ -234,6 +234,8 @@ class HeldResponse:
             if self._commits.has_failed_exit:
                 self._attempt._drop_messages("has failed in its clean-up")
             self._start = {**message, "headers": list(message.get("headers", ()))}
+            length = dict(text(self._start["headers"])).get("content-length", "")
+            self._bytes_left = int(length) if length.isdecimal() else math.inf
             return
         self._body += message.get("body", b"")
         if message.get("more_body") and len(self._body) <= BODY_BYTES_MAX:
@@ -268,10 +270,34 @@ class HeldResponse:
 
     def _must_be_stored_first(self) -> bool:
         """Whether the client has to wait for the tasks. Otherwise it could have a response whose events a kill loses."""
-        if self._key_handler.database is not None or not self._attempt._messages or not self._commits.may_outlast_a_kill():
+        if not (self._has_unstored_events() and self._commits.is_unknown()):
             return False
-        self._key_handler.warnings.once(_DELAYED, self._attempt._request.method, self._attempt._request.path)
+        request = self._attempt._request
+        self._key_handler.warnings.once(_DELAYED, request.method, request.path, subject=request.path)
         return True
+
+    def _has_unstored_events(self) -> bool:
+        return self._last is not None and self._key_handler.database is None and bool(self._attempt._messages)
+
+    async def _send_body(self, message: Message) -> None:
+        """Before tasks, the end of a long stream with events is treated like a short response."""
+        self._bytes_left -= len(message.get("body", b""))
+        is_stream = self._last is not None and self._last.get("more_body")
+        is_end = self._bytes_left <= 0 or not message.get("more_body")
+        if not (is_stream and is_end and self.has_tasks and self._has_unstored_events()):
+            return await self._send(message)
+        self._end.append(message)
+        if not message.get("more_body"):
+            await self._look_for_transactions()
+            if not self._has_transaction:
+                await self.finish()
+            elif not self._must_be_stored_first():
+                await self._send_end()
+
+    async def _send_end(self) -> None:
+        with suppress(OSError):
+            while self._end:
+                await self._send(self._end.pop(0))
 
     async def _look_for_transactions(self) -> None:
         """One that was open when a task began still counts later, because it may have been rolled back since."""
@@ -309,8 +335,12 @@ class HeldResponse:
         running[own], token = self.ended, follower.set(None)
         # A task may commit the request's session, and go on for long.
         self._commits.on_last_commit = store if self._last is not None and self._waits_for_session else None
+        self._commits.has_committed = False
         try:
             await task()
+            # A connection has no event after its commit.
+            if self._commits.on_last_commit and self._commits.has_committed and not self._commits.is_open():
+                store()
         except (Exception, asyncio.CancelledError) as error:
             self.error_of_task = error
         finally:
@@ -328,9 +358,8 @@ class HeldResponse:
             reply = await self._run(self._key_handler.finish(self._attempt, status, headers, body))
             if not self.is_sent:
                 await self._pass_on(message, reply)
-            elif self._end is not None and reply is None:
-                with suppress(OSError):
-                    await self._send(self._end)
+            elif reply is None:
+                await self._send_end()
 
     async def _pass_on(self, last: Message, reply: Reply | None) -> None:
         self._is_replaced = reply is not None
@@ -340,5 +369,5 @@ class HeldResponse:
                 await send_reply(self._send, reply)
             else:
                 await self._send(self._start)
-                await self._send({**last, "body": bytes(self._body)})
+                await self._send_body({**last, "body": bytes(self._body)})
         self._finished.set()

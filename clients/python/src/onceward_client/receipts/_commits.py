@@ -19,6 +19,8 @@ _current: ContextVar[Commits | None] = ContextVar("onceward_commits", default=No
 class Commits:
     def __init__(self) -> None:
         self.has_committed = False
+        #: Whether SQLAlchemy has run a statement that may write.
+        self.has_written = False
         #: It is called after a commit that leaves nothing open, in the thread that commits.
         self.on_last_commit: Callable[[], object] | None = None
         self.sessions: WeakSet[Any] = WeakSet()
@@ -49,16 +51,17 @@ class Commits:
         """Whether something may yet be committed."""
         return self.has_writes() or any(self._has_transaction(value) is not False for value in list(self.yielded.values()))
 
-    def may_outlast_a_kill(self) -> bool:
-        """Whether some of the work may be committed already, although `is_open`."""
-        return self.has_committed or any(self._has_transaction(value) is None for value in list(self.yielded.values()))
+    def is_unknown(self) -> bool:
+        """Whether nothing shows if the work is committed."""
+        return any(self._has_transaction(value) is None for value in list(self.yielded.values()))
 
     def _has_transaction(self, value: object) -> bool | None:
         """Whether the exit of the dependency that has yielded this value has something to commit. `None` if it may."""
-        if isinstance(value, str | int | dict | None):
-            # Such a dependency can only hide the transaction of a library that finds its own connection.
-            return None if not (self.has_committed or self.has_writes()) and is_driver_loaded() else False
-        return not any(value is reader for reader in self._readers) and has_transaction(value)
+        if (answer := has_transaction(value)) is not None:
+            return answer and not any(value is reader for reader in self._readers)
+        # A plain value can only hide the transaction of a library that finds its own connection.
+        may_hide = not isinstance(value, str | int | dict | None) or is_driver_loaded()
+        return None if may_hide and not (self.has_written or self.has_writes()) else False
 
 
 def watch_commits() -> None:
@@ -120,6 +123,7 @@ def _note_statement(connection: Any, _cursor: object, statement: str, *_: object
     least = Effect.WRITES if connection.dialect.name == "sqlite" else Effect.UNKNOWN
     if effect_of(words := normalized(statement)) >= least or is_write(words):
         commits.writers.add(connection)
+        commits.has_written = True
 
 
 def _is_in_transaction(connection: Any) -> bool:
