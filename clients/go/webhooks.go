@@ -37,6 +37,12 @@ type Webhook struct {
 	RenewFor time.Duration
 }
 
+// EventType returns the type of the event, like "payment.created", or "" if the sender is not Onceward. It comes from a header
+// that the signature doesn't cover, so let a field of the payload decide whatever must not be forged.
+func (w Webhook) EventType() string {
+	return w.Header.Get("Onceward-Event-Type")
+}
+
 // Verify checks the signature and its time, and returns the id that all copies of the webhook share.
 func (w Webhook) Verify() (id string, err error) {
 	if len(w.Secrets) == 0 {
