@@ -2,16 +2,15 @@ package onceward
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"sync"
 	"time"
 )
 
-// An Attempt holds an idempotency key while a handler or the work of [Once] runs. It is safe for concurrent use.
+// An Attempt holds an idempotency key while a handler or the work of [Once] runs. Under the option Optional, a request
+// without a key has one too, which holds only its transaction. It is safe for concurrent use.
 type Attempt struct {
 	// layer is nil for the work of Once.
 	layer        *keyLayer
@@ -43,8 +42,8 @@ type directives struct {
 
 type attemptKey struct{}
 
-// AttemptOf returns the attempt of a request, or nil if it has no idempotency key. In the work of [Once], it returns the
-// attempt of that work.
+// AttemptOf returns the attempt of a request, or nil if it has neither an idempotency key nor a transaction. In the work of
+// [Once], it returns the attempt of that work.
 func AttemptOf(ctx context.Context) *Attempt {
 	attempt, _ := ctx.Value(attemptKey{}).(*Attempt)
 	return attempt
@@ -62,7 +61,7 @@ func requestAttemptOf(ctx context.Context) *Attempt {
 func (a *Attempt) enter(caller context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := detach(caller)
 	a.stopWatching = a.held.watchPool(caller, cancel)
-	ctx, a.binding = bind(context.WithValue(ctx, attemptKey{}, a), a.held.tx)
+	ctx, a.binding = bind(context.WithValue(ctx, attemptKey{}, a), a.held)
 	return ctx, cancel
 }
 
@@ -71,12 +70,12 @@ func (a *Attempt) Account() string {
 	return a.held.account
 }
 
-// Key returns the idempotency key, as the client has sent it.
+// Key returns the idempotency key, as the client has sent it. Without one, it is empty.
 func (a *Attempt) Key() string {
 	return a.held.key
 }
 
-// Token returns the fencing token, which grows with each attempt.
+// Token returns the fencing token, which grows with each attempt. Without a key, it is 0.
 func (a *Attempt) Token() int64 {
 	return a.held.token
 }
@@ -87,8 +86,22 @@ func (a *Attempt) Token() int64 {
 // If a node would refuse the event, Publish leaves it out and returns an error. The payload must give an object in JSON.
 // A request may publish 16 events, with 1 MiB of payloads in all.
 func (a *Attempt) Publish(eventType string, payload any) error {
-	encoded, err := marshal(payload)
-	if event := (pendingEvent{eventType, encoded}); err == nil && !a.direct(func(d *directives) {
+	return a.PublishTo(a.Account(), eventType, payload)
+}
+
+// PublishTo is [Attempt.Publish] for the application with this id or uid, such as a seller's. Another recipient than the
+// attempt's account needs a Database in the attempt's options.
+func (a *Attempt) PublishTo(app, eventType string, payload any) error {
+	id := ""
+	// The event's row may be sent several times. Its id is random, because a key may be reused after its expiry.
+	if a.held.tx != nil {
+		id = newID()
+	}
+	event, err := newPendingEvent(app, eventType, id, payload)
+	if a.held.tx == nil && app != a.Account() {
+		err = errors.New("another recipient than the attempt's account needs the option Database")
+	}
+	if err == nil && !a.direct(func(d *directives) {
 		if err = event.checkAfter(d.events); err == nil {
 			d.events = append(d.events, event)
 		}
@@ -100,7 +113,7 @@ func (a *Attempt) Publish(eventType string, payload any) error {
 	}
 	// The compiler lets a handler ignore the error.
 	a.held.client.log().ErrorContext(a.held.ctx, "onceward: an event is not published", "account", a.Account(), "key", a.Key(), "error", err)
-	return fmt.Errorf("onceward: the event %.300q is not published: %w", eventType, err)
+	return notPublished(eventType, err)
 }
 
 // Release frees the key whatever the status is, so that a retry runs the handler again. A receipt is rolled back. [Once]
@@ -172,7 +185,7 @@ func (a *Attempt) finish(response storedResponse) *problem {
 	}
 	if frees {
 		a.held.abandon()
-	} else if _, err := a.held.finish(outcome{response, a.encode(directives.events)}); err != nil {
+	} else if _, err := a.held.finish(outcome{response, directives.events}); err != nil {
 		return a.problemOfCompletion(err)
 	}
 	return instead
@@ -195,30 +208,20 @@ func (a *Attempt) frees(directives directives, status int) bool {
 	return a.held.tx != nil && (status >= 500 || (status >= 400 && !directives.isKept))
 }
 
-func (a *Attempt) encode(events []pendingEvent) (encoded []json.RawMessage) {
-	for _, pending := range events {
-		event := Event{Type: pending.eventType, Payload: pending.payload}
-		// A sweep may publish the events of a receipt again. The ids are random, because a key may be reused after its expiry.
-		if a.held.tx != nil {
-			event.ID = newID()
-		}
-		// Publish has encoded the payload.
-		message, _ := event.encode()
-		encoded = append(encoded, message)
-	}
-	return encoded
-}
-
 // problemAfter returns what a client gets after a failure of its handler or its commit.
 func (a *Attempt) problemAfter(err error) *problem {
-	const sendAgain = ": send it again with the same %s"
+	afterRollback := ": send it again with the same " + a.layer.KeyHeader
+	afterDoubt := afterRollback
+	if a.held.isKeyless {
+		afterRollback, afterDoubt = ": send it again", ", and it has no "+a.layer.KeyHeader+" that would make a retry safe"
+	}
 	instead := handlerFailed
 	if a.held.tx != nil && isConflict(err) {
-		const detail = "the request met another one, and was rolled back" + sendAgain
-		instead = problemOf(http.StatusConflict, "in_progress", detail, a.layer.KeyHeader).retryAfter(time.Second)
+		const detail = "the request met another one, and was rolled back%s"
+		instead = problemOf(http.StatusConflict, "in_progress", detail, afterRollback).retryAfter(time.Second)
 	} else if errors.Is(err, errCommitUnknown) {
-		const detail = "the request may or may not have been committed" + sendAgain
-		instead = problemOf(http.StatusGatewayTimeout, "outcome_unknown", detail, a.layer.KeyHeader)
+		const detail = "the request may or may not have been committed%s"
+		instead = problemOf(http.StatusGatewayTimeout, "outcome_unknown", detail, afterDoubt)
 	}
 	return &instead
 }

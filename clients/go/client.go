@@ -1,7 +1,8 @@
 // Package onceward calls a cluster of Onceward, which keeps an API correct under spikes and retries.
 //
 // [Client.RateLimit] and [Client.Idempotency] return middleware for net/http. Without HTTP, [Client.Check] asks about a
-// limit, [Once] runs work once for a key, and [Client.Publish] sends a webhook.
+// limit, [Once] runs work once for a key, and [Client.Publish] sends a webhook. [Client.PublishTx] sends one if and only if
+// your transaction commits.
 package onceward
 
 import (
@@ -40,6 +41,9 @@ type Config struct {
 	// "10.0.0.0/8, 192.0.2.1". Limits then take the client's address from X-Forwarded-For. The default is the environment
 	// variable ONCEWARD_PROXIES, and without that the setting of Gin or Echo.
 	Proxies string
+	// Database is the pool of the transactions that you pass to [Client.PublishTx], with [ReceiptsMigration]. The client sweeps
+	// it from the start, so the events that a killed process has left are sent without a new write.
+	Database Database
 	// Deadline is how long a call is retried, unless its context ends first. The default is 5 s.
 	Deadline time.Duration
 	// Logger gets warnings and the errors that no caller sees. The default is [slog.Default].
@@ -62,6 +66,8 @@ type Client struct {
 	logger     *slog.Logger
 	onFailOpen func(policies []string)
 	proxies    proxies
+	// database is nil without Config.Database.
+	database Driver
 	// mayTrace is true if the HTTP client may add the trace of a call's context.
 	mayTrace   bool
 	background tasks
@@ -75,13 +81,15 @@ type Client struct {
 	loggedUnwritten recently
 	// loggedExhausted says whether an exhausted pool has recently been logged.
 	loggedExhausted recently
+	// These say whether events that stay in their table have recently been logged.
+	loggedUnsent, loggedOtherDatabase recently
 
 	sweeperMu sync.Mutex
-	// sweeper is nil before the first receipt, and after a shutdown.
+	// sweeper is nil before the first Database, and after a shutdown.
 	sweeper *sweeper
 }
 
-// New checks the configuration, and makes no call.
+// New checks the configuration, and waits for no call. With a Database, it starts the background sweep.
 func New(config Config) (*Client, error) {
 	switch {
 	case len(config.Nodes) == 0:
@@ -111,16 +119,23 @@ func New(config Config) (*Client, error) {
 	if client.proxies, err = parseProxies(config.Proxies); err != nil {
 		return nil, err
 	}
+	if client.database, err = driverOf(config.Database); err != nil {
+		return nil, fmt.Errorf("onceward: %w", err)
+	}
 	options := transport.Options{Token: token, HTTPClient: config.HTTPClient, TLSConfig: config.TLSConfig, CA: config.CA}
 	if client.transport, err = transport.New(config.Nodes, options); err != nil {
 		return nil, err
 	}
 	client.policies = knownPolicies{client.transport.Cluster()}
+	if client.database != nil {
+		client.keepSwept(client.database)
+	}
 	return client, nil
 }
 
-// Shutdown ends the background sweeps, waits for the completions, settlements and refunds that are still being retried, and closes
-// the idle connections. Call it after your server's Shutdown. The client stays usable.
+// Shutdown ends the background sweeps, and sends the events that this process has committed, for at most Config.Deadline. It
+// then waits for the completions, settlements and refunds that are still being retried, and closes the idle connections. Call
+// it after your server's Shutdown, and before you close your Database. The client stays usable.
 func (c *Client) Shutdown(ctx context.Context) error {
 	defer c.transport.CloseIdle()
 	return cmp.Or(c.stopSweeping(ctx), c.background.wait(ctx))

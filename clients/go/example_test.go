@@ -87,9 +87,6 @@ func ExampleOnce() {
 
 func ExampleClient_Publish() {
 	ctx, client, app := context.Background(), newClient(), newName()
-	if err := client.Call(ctx, http.MethodPost, "/api/v1/app?get_if_exists=true", map[string]string{"name": "Ann", "uid": app}, nil); err != nil {
-		panic(err)
-	}
 	event := onceward.Event{Type: "order.paid", ID: "order-17", Payload: map[string]int{"amount": 10}}
 	first, err := client.Publish(ctx, app, event)
 	again, _ := client.Publish(ctx, app, event)

@@ -37,6 +37,10 @@ type heldKey struct {
 	token int64
 	// tx is the open transaction of the receipt, if the claim has a database.
 	tx Transaction
+	// isKeyless is true if the request has no key, so that only tx is held.
+	isKeyless bool
+	// tables has a key for each table into which tx has inserted an event.
+	tables sync.Map
 	// abortCause says why tx was rolled back while its work still ran.
 	abortCause atomic.Pointer[error]
 	// extending is locked while an extension of the lease is on its way, so that none overtakes another.
@@ -46,7 +50,7 @@ type heldKey struct {
 // An outcome is what an attempt completes its key with.
 type outcome struct {
 	response storedResponse
-	events   []json.RawMessage
+	events   []pendingEvent
 }
 
 // renew keeps the lease until the returned function is called. After limit, it lets the lease end and rolls the receipt
@@ -82,7 +86,9 @@ func (h *heldKey) extend(ctx context.Context, lease time.Duration) error {
 
 // abandon rolls the receipt back, and frees the key. A key that isn't freed follows OnLeaseExpiry, which is safe.
 func (h *heldKey) abandon() {
-	h.rollBack()
+	if h.rollBack(); h.isKeyless {
+		return
+	}
 	_, _ = persist(h, func(deadline time.Duration) (any, error) {
 		// A begin that is still on its way can't take the key again, once the attempt's id is retired.
 		return nil, h.client.expect(h.ctx, h.call("abandon", map[string]any{"retire": true}), deadline, nil)
@@ -103,29 +109,19 @@ func (h *heldKey) finish(result outcome) (isKept bool, err error) {
 	if h.tx != nil {
 		return h.commitReceipt(result)
 	}
-	completed, err := h.complete(result)
-	return completed.isResponseKept, err
-}
-
-// A completion says what the cluster has left out of an outcome.
-type completion struct {
-	isResponseKept bool
-	refusedEvents  []json.RawMessage
+	return h.complete(result)
 }
 
 // complete leaves out the response or the events that a node's error names, so that the key is completed with the rest.
 // Any other refusal is an error.
-func (h *heldKey) complete(result outcome) (completion, error) {
-	var refused []json.RawMessage
-	return persist(h, func(deadline time.Duration) (completion, error) {
+func (h *heldKey) complete(result outcome) (isKept bool, err error) {
+	return persist(h, func(deadline time.Duration) (bool, error) {
 		for {
 			err := h.sendCompletion(result, deadline)
 			refusal, isKept := refusalIn(err), !result.response.isNotKept()
-			var others []json.RawMessage
+			var others []pendingEvent
 			for index, event := range result.events {
-				if refusal.blames(fmt.Sprintf("messages[%d]", index)) {
-					refused = append(refused, event)
-				} else {
+				if !refusal.blames(fmt.Sprintf("messages[%d]", index)) {
 					others = append(others, event)
 				}
 			}
@@ -137,7 +133,7 @@ func (h *heldKey) complete(result outcome) (completion, error) {
 				h.warn("onceward: the response of an idempotency key is not kept", "error", err)
 				result.response = notKept(result.response.Status)
 			default:
-				return completion{isKept, refused}, err
+				return isKept, err
 			}
 		}
 	})
@@ -164,7 +160,7 @@ func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 	client, response := h.client, result.response
 	messages := make([]json.RawMessage, len(result.events))
 	for index, event := range result.events {
-		messages[index] = withApplication(event, h.account)
+		messages[index] = withApplication(event.message(), h.account)
 	}
 	callWith := func(response storedResponse) *transport.Call {
 		return h.call("complete", map[string]any{"response": response, "messages": messages})

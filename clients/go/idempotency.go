@@ -12,11 +12,11 @@ import (
 // Idempotency returns middleware that runs a handler once for each idempotency key, and replays its response to
 // retries. It leaves GET, HEAD, OPTIONS and TRACE alone. It panics if an option is wrong.
 //
-// If a route has two layers, both must find the same account, and their options may differ only in When and Required.
-// Otherwise its requests with a key get 500. The outer layer's When can leave the route out. A handler's
+// If a route has two layers, both must find the same account, and their options may differ only in When, Required and
+// Optional. Otherwise its requests with an attempt get 500. The outer layer's When can leave the route out. A handler's
 // sub-request with the same context shares its attempt if it meets an equal layer and has no other key.
 //
-// The context of a request with a key is not cancelled when its client hangs up. It keeps its values and its deadline.
+// The context of a request with an attempt is not cancelled when its client hangs up. It keeps its values and its deadline.
 //
 // Each handler must write a status or a body. Otherwise its receipt is rolled back, and without one its retries get 409.
 // In a program that contains Gin, a 200 with a receipt must also call Write, except behind an adapter.
@@ -62,9 +62,10 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 	ctx, cancel := attempt.enter(r.Context())
 	defer cancel()
 	r = r.WithContext(ctx)
-	// A retry may come from a client that reads no compressed responses.
-	r.Header = r.Header.Clone()
-	r.Header.Set("Accept-Encoding", "identity")
+	if r.Header = r.Header.Clone(); !attempt.held.isKeyless {
+		// A retry may come from a client that reads no compressed responses.
+		r.Header.Set("Accept-Encoding", "identity")
+	}
 	attempt.header, attempt.path = r.Header, r.URL.Path
 	serveAndStore(w, r, next, attempt)
 }
@@ -77,7 +78,12 @@ func removeUploads(copied, original *http.Request) {
 }
 
 func (k *keyLayer) selects(r *http.Request) bool {
-	return (k.Required || r.Header.Values(k.KeyHeader) != nil) && k.covers(r)
+	return (k.Optional || k.needsKey(r)) && k.covers(r)
+}
+
+// needsKey returns whether a request that is covered must have a valid key.
+func (k *keyLayer) needsKey(r *http.Request) bool {
+	return k.Required || r.Header.Values(k.KeyHeader) != nil
 }
 
 // covers returns whether a request may have a key.
@@ -96,12 +102,17 @@ func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Re
 		next.ServeHTTP(w, r)
 		return
 	}
-	differences := k.differencesFrom(outer.layer.IdempotencyOptions, r, outer.body)
-	if account, err := k.accountOf(r); err != nil {
+	account, err := k.accountOf(r)
+	if err != nil {
 		keepFromHandler(outer, r)
 		k.notBegun(r.Context(), err).reply().send(w)
 		return
-	} else if account != outer.Account() {
+	} else if outer.held.isKeyless {
+		k.serveInsideKeyless(outer, account, w, r, next)
+		return
+	}
+	differences := k.differencesFrom(outer.layer.IdempotencyOptions, r, outer.body)
+	if account != outer.Account() {
 		differences = append(differences, "Account")
 	}
 	key := r.Header.Get(outer.layer.KeyHeader)
@@ -111,13 +122,18 @@ func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Re
 	case key == outer.Key():
 		k.refuseInside(outer, differences, w, r)
 	default:
-		// The sub-request stands alone. If it is a clone, it has the RequestURI of the outer request.
-		ctx, _ := bind(context.WithValue(r.Context(), attemptKey{}, nil), nil)
-		alone := r.WithContext(ctx)
-		alone.RequestURI = r.URL.RequestURI()
-		defer removeUploads(alone, r)
-		k.serve(w, alone, next)
+		k.serveAlone(w, r, next)
 	}
+}
+
+// serveAlone serves a request as if its context had no attempt.
+func (k *keyLayer) serveAlone(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	ctx, _ := bind(context.WithValue(r.Context(), attemptKey{}, nil), nil)
+	alone := r.WithContext(ctx)
+	// A clone has the RequestURI of the outer request.
+	alone.RequestURI = r.URL.RequestURI()
+	defer removeUploads(alone, r)
+	k.serve(w, alone, next)
 }
 
 // refuseInside fails a request that has the key of an outer layer with other options.
@@ -132,18 +148,25 @@ func (k *keyLayer) refuseInside(outer *Attempt, differences []string, w http.Res
 
 // keepFromHandler notes that an inner layer refuses r. If that is the outer attempt's own request, its key is freed.
 func keepFromHandler(outer *Attempt, r *http.Request) {
-	// A router may have cut a prefix off the path, but passes the same map of headers on. A new request or a clone comes
-	// from a handler, which may have done work.
-	if reflect.ValueOf(r.Header).Pointer() == reflect.ValueOf(outer.header).Pointer() && strings.HasSuffix(outer.path, r.URL.Path) {
+	if isOwnRequest(outer, r) {
 		outer.direct(func(d *directives) { d.isRefusedInside = true })
 		waive(r.Context())
 	}
+}
+
+// isOwnRequest returns whether r is the request of the outer attempt. A router may have cut a prefix off the path, but passes
+// the same map of headers on. A new request or a clone comes from a handler, which may have done work.
+func isOwnRequest(outer *Attempt, r *http.Request) bool {
+	return reflect.ValueOf(r.Header).Pointer() == reflect.ValueOf(outer.header).Pointer() && strings.HasSuffix(outer.path, r.URL.Path)
 }
 
 // begin returns either an attempt, or the reply that the request gets instead of its handler's.
 func (k *keyLayer) begin(w http.ResponseWriter, r *http.Request) (*Attempt, reply) {
 	if k.shared.database != nil && isGinWithoutAdapter(w) {
 		return nil, k.notBegun(r.Context(), errGinWithoutAdapter).reply()
+	}
+	if !k.needsKey(r) {
+		return k.beginKeyless(r)
 	}
 	claim, body, wrong := k.claim(r)
 	if wrong != nil {
@@ -221,10 +244,15 @@ func (k *keyLayer) notBegun(ctx context.Context, err error) problem {
 		const detail = "%s is already used: it belongs to a request with another method, path or body"
 		return problemOf(http.StatusUnprocessableEntity, refusal.Code, detail, k.KeyHeader)
 	}
+	return k.notApplied(ctx, "an idempotency key can't be checked", "the "+k.KeyHeader+" can't be checked now", err)
+}
+
+// notApplied logs a failure that is not the caller's, and returns a problem with the reason.
+func (k *keyLayer) notApplied(ctx context.Context, logged, reason string, err error) problem {
 	if isCancelled(ctx) {
 		return callerLeft
 	} else if ctx.Err() == nil && k.logged.notBegun.isDue(logEvery) {
-		k.client.log().ErrorContext(ctx, "onceward: an idempotency key can't be checked", "error", err)
+		k.client.log().ErrorContext(ctx, "onceward: "+logged, "error", err)
 	}
-	return unavailable("the " + k.KeyHeader + " can't be checked now")
+	return unavailable(reason)
 }

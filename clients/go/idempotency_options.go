@@ -23,6 +23,9 @@ type IdempotencyOptions struct {
 	When func(*http.Request) bool
 	// Required gives a request without a key 400.
 	Required bool
+	// Optional lets a request without a key pass although there is a Database. It gets an attempt and a transaction that ends
+	// by the same rules, but calls no node and stores no receipt. Its account may be "".
+	Optional bool
 	// KeyHeader is the header that has the key. The default is "Idempotency-Key".
 	KeyHeader string
 	// Fingerprint returns what a retry must repeat, instead of the query and the body. The method and the path always
@@ -45,8 +48,8 @@ type IdempotencyOptions struct {
 	MaxBodyBytes int64
 
 	// Database is a PostgreSQL database with [ReceiptsMigration]. The handler then writes with [Tx] or its
-	// driver's Tx, and its writes are committed with a receipt if it responds with a status below 400. It implies Required.
-	// The client sweeps it in the background.
+	// driver's Tx, and its writes are committed with a receipt if it responds with a status below 400. It implies Required,
+	// unless you set Optional. The client sweeps it in the background.
 	Database Database
 	// Isolation is the level of that transaction. The default is the database's.
 	Isolation sql.IsolationLevel
@@ -61,7 +64,9 @@ func (o IdempotencyOptions) checked() (IdempotencyOptions, keyOptions) {
 	require(err == nil, "%v", err)
 	o.Lease, o.TTL, o.OnLeaseExpiry = shared.lease, shared.ttl, shared.onLeaseExpiry
 	o.KeyHeader, o.Wait, o.MaxBodyBytes = cmp.Or(o.KeyHeader, "Idempotency-Key"), cmp.Or(o.Wait, 5*time.Second), cmp.Or(o.MaxBodyBytes, 1<<20)
-	o.Database, o.Required = shared.database, o.Required || shared.database != nil
+	require(!o.Optional || !o.Required, "Optional and Required exclude each other")
+	require(!o.Optional || shared.database != nil, "Optional needs a Database: without one, the key is optional unless you set Required")
+	o.Database, o.Required = shared.database, o.Required || (shared.database != nil && !o.Optional)
 	if o.Frees == nil {
 		o.Frees = []int{http.StatusUnauthorized, http.StatusTooManyRequests}
 	}
@@ -88,8 +93,8 @@ func (o IdempotencyOptions) accountOf(r *http.Request) (string, error) {
 
 // differencesFrom names the options that would give an outer layer another attempt for this request and body.
 // Both have their defaults.
-func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions, r *http.Request, body []byte) (names []string) {
-	for name, differs := range map[string]bool{
+func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions, r *http.Request, body []byte) []string {
+	return namesOf(map[string]bool{
 		"KeyHeader":     http.CanonicalHeaderKey(o.KeyHeader) != http.CanonicalHeaderKey(outer.KeyHeader),
 		"Fingerprint":   !isSameFingerprint(o.Fingerprint, outer.Fingerprint, r, body),
 		"Scope":         o.Scope != outer.Scope,
@@ -101,7 +106,12 @@ func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions, r *http.Re
 		"MaxBodyBytes":  o.MaxBodyBytes != outer.MaxBodyBytes,
 		"Database":      o.Database != outer.Database,
 		"Isolation":     o.Isolation != outer.Isolation,
-	} {
+	})
+}
+
+// namesOf returns the sorted names of the options that differ.
+func namesOf(options map[string]bool) (names []string) {
+	for name, differs := range options {
 		if differs {
 			names = append(names, name)
 		}

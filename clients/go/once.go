@@ -83,7 +83,7 @@ func OnceWith[T any](ctx context.Context, client *Client, account, key string, o
 	defer attempt.stopRenewing()
 	value, events, err := runWork(ctx, attempt, work)
 	if err == nil {
-		value, err = storeResult(held, value, attempt.encode(events))
+		value, err = storeResult(held, value, events)
 	}
 	return Outcome[T]{Value: value}, err
 }
@@ -136,7 +136,7 @@ func runWork[T any](ctx context.Context, attempt *Attempt, work func(context.Con
 }
 
 // storeResult completes the key whatever the value is, and returns it as a replay reads it.
-func storeResult[T any](held *heldKey, value T, events []json.RawMessage) (T, error) {
+func storeResult[T any](held *heldKey, value T, events []pendingEvent) (T, error) {
 	body, wrong := marshal(value)
 	stored := toStored(reply{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, body})
 	var readBack T

@@ -60,17 +60,19 @@ func TestAWrongOptionIsNamedAtSetup(t *testing.T) {
 		}
 	}
 	for want, options := range map[string]onceward.IdempotencyOptions{
-		"Account must":        {},
-		"exclude each other":  {Account: user, LookupAccount: func(*http.Request) (string, error) { return "", nil }},
-		"*sql.DB or a Driver": {Account: user, Database: struct{ onceward.Database }{}},
-		"KeyHeader must":      {Account: user, KeyHeader: "Key: 1"},
-		"Lease must":          {Account: user, Lease: 30},
-		"TTL must":            {Account: user, TTL: 3600},
-		"Wait must":           {Account: user, Wait: 5},
-		"Frees must":          {Account: user, Frees: []int{0}},
-		"OnLeaseExpiry must":  {Account: user, OnLeaseExpiry: "retry"},
-		"receipt decides":     {Account: user, OnLeaseExpiry: onceward.Hold, Database: &sql.DB{}},
-		"needs a Database":    {Account: user, Isolation: sql.LevelSerializable},
+		"Account must":         {},
+		"exclude each other":   {Account: user, LookupAccount: func(*http.Request) (string, error) { return "", nil }},
+		"*sql.DB or a Driver":  {Account: user, Database: struct{ onceward.Database }{}},
+		"KeyHeader must":       {Account: user, KeyHeader: "Key: 1"},
+		"Lease must":           {Account: user, Lease: 30},
+		"TTL must":             {Account: user, TTL: 3600},
+		"Wait must":            {Account: user, Wait: 5},
+		"Frees must":           {Account: user, Frees: []int{0}},
+		"OnLeaseExpiry must":   {Account: user, OnLeaseExpiry: "retry"},
+		"receipt decides":      {Account: user, OnLeaseExpiry: onceward.Hold, Database: &sql.DB{}},
+		"Optional needs":       {Account: user, Optional: true},
+		"and Required exclude": {Account: user, Optional: true, Required: true, Database: &sql.DB{}},
+		"needs a Database":     {Account: user, Isolation: sql.LevelSerializable},
 	} {
 		if got := panicOf(func() { client.Idempotency(options) }); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
@@ -80,7 +82,7 @@ func TestAWrongOptionIsNamedAtSetup(t *testing.T) {
 
 func TestAWrongConfigurationIsAnError(t *testing.T) {
 	configs := []onceward.Config{
-		{}, {Nodes: nodes, Deadline: 5}, {Nodes: nodes, Token: "a\nb"},
+		{}, {Nodes: nodes, Deadline: 5}, {Nodes: nodes, Token: "a\nb"}, {Nodes: nodes, Database: struct{ onceward.Database }{}},
 		{Nodes: nodes, HTTPClient: &http.Client{Timeout: time.Second}}, {Nodes: nodes, HTTPClient: &http.Client{}, TLSConfig: &tls.Config{}},
 	}
 	token, blank, function := fileWith(t, "token"), fileWith(t, " \r\n"), func(context.Context) (string, error) { return "token", nil }

@@ -20,7 +20,8 @@ type Event struct {
 	ID string
 }
 
-// Publish returns the id of the event's message, once the cluster has stored it. app is the id or uid of an application.
+// Publish returns the id of the event's message, once the cluster has stored it. app is the id or uid of an application,
+// which is created if need be. To publish together with a write to your database, use [Client.PublishTx].
 func (c *Client) Publish(ctx context.Context, app string, event Event) (string, error) {
 	if event.ID == "" {
 		event.ID = newID()
@@ -29,7 +30,10 @@ func (c *Client) Publish(ctx context.Context, app string, event Event) (string, 
 	if err != nil {
 		return "", err
 	}
-	return c.publish(ctx, app, message)
+	var stored struct{ ID string }
+	call := post(transport.Other, "/api/v1/app/"+url.PathEscape(app)+"/msg", app, withApplication(message, app))
+	err = c.expect(ctx, call, c.deadline, &stored)
+	return stored.ID, err
 }
 
 func (e Event) encode() (json.RawMessage, error) {
@@ -45,12 +49,6 @@ func (e Event) encode() (json.RawMessage, error) {
 		return nil, fmt.Errorf("onceward: the payload of %q: %w", e.Type, err)
 	}
 	return message, nil
-}
-
-func (c *Client) publish(ctx context.Context, app string, message json.RawMessage) (string, error) {
-	var stored struct{ ID string }
-	err := c.expect(ctx, post(transport.Other, "/api/v1/app/"+url.PathEscape(app)+"/msg", app, message), c.deadline, &stored)
-	return stored.ID, err
 }
 
 // withApplication makes a message create the account's application, if that doesn't exist.

@@ -26,23 +26,23 @@ func TransactionOf(ctx context.Context) Transaction {
 		return nil
 	}
 	bound.isUsed.Store(true)
-	return bound.tx
+	return bound.held.tx
 }
 
 type bindingKey struct{}
 
 // A binding is a transaction that work can take from its context.
 type binding struct {
-	tx     Transaction
+	held   *heldKey
 	isUsed atomic.Bool
 }
 
 // bind gives work its transaction. Without one, it hides that of outer work, whose rollback would lose writes that this
 // key has recorded as done.
-func bind(ctx context.Context, tx Transaction) (context.Context, *binding) {
+func bind(ctx context.Context, held *heldKey) (context.Context, *binding) {
 	var bound *binding
-	if tx != nil {
-		bound = &binding{tx: tx}
+	if held != nil && held.tx != nil {
+		bound = &binding{held: held}
 	}
 	return context.WithValue(ctx, bindingKey{}, bound), bound
 }
@@ -66,9 +66,8 @@ func (h *heldKey) openReceipt(ctx context.Context, began time.Time) (*storedResp
 		return nil, nil
 	}
 	var found storedResponse
-	var unsent string
 	if err == nil {
-		found, unsent, err = h.readRow()
+		found, err = h.readRow()
 	}
 	if err != nil {
 		h.abandon()
@@ -78,7 +77,7 @@ func (h *heldKey) openReceipt(ctx context.Context, began time.Time) (*storedResp
 		return nil, err
 	}
 	h.rollBack()
-	h.completeReceipt(found, unsent)
+	h.completeReceipt(found)
 	return &found, nil
 }
 
@@ -89,39 +88,44 @@ func (h *heldKey) takeRow(ctx context.Context) (isTaken bool, err error) {
 		return false, err
 	}
 	// This response stays only if the work gets a commit past the guard.
-	count, err := h.tx.Exec(ctx, takeReceipt, h.row(notKept(http.StatusInternalServerError), "")...)
+	count, err := h.tx.Exec(ctx, takeReceipt, h.row(notKept(http.StatusInternalServerError))...)
 	if err == nil && count > 0 {
 		_, err = h.tx.Exec(ctx, openGuard+"; "+saveSettings)
 	}
 	return err == nil && count > 0, err
 }
 
-func (h *heldKey) readRow() (response storedResponse, unsent string, err error) {
+func (h *heldKey) readRow() (response storedResponse, err error) {
 	rows, err := h.tx.Query(h.ctx, readReceipt, h.rowNames()...)
 	switch {
 	case err != nil:
-		return response, unsent, err
+		return response, err
 	case len(rows) == 0:
-		return response, unsent, errInProgress
+		return response, errInProgress
 	case rows[0][0] != h.fingerprint:
-		return response, unsent, &Error{Status: http.StatusUnprocessableEntity, Code: "fingerprint_mismatch", Detail: "the key was used for another request"}
+		return response, &Error{Status: http.StatusUnprocessableEntity, Code: "fingerprint_mismatch", Detail: "the key was used for another request"}
 	}
 	err = json.Unmarshal([]byte(rows[0][1]), &response)
-	return response, rows[0][2], err
+	return response, err
 }
 
 // commitReceipt ends the attempt, also if it fails.
 func (h *heldKey) commitReceipt(result outcome) (isKept bool, err error) {
-	unsent := encodeEvents(result.events)
-	if _, err = h.tx.Exec(h.ctx, closeGuard+"; "+restoreSettings); err == nil {
-		_, err = h.tx.Exec(h.ctx, storeReceipt+" "+returnToWorkSettings, h.row(result.response, unsent)...)
-	}
-	if err == nil {
+	if err = h.store(result); err == nil {
 		err = h.tx.Commit(h.ctx)
 		if state := sqlState(err); err != nil && (state == "" || strings.HasPrefix(state, "08") || strings.HasPrefix(state, "57")) {
 			err = fmt.Errorf("%w: %w", errCommitUnknown, err)
 		}
 	}
+	var tables []table
+	h.tables.Range(func(key, _ any) bool {
+		if tables = append(tables, key.(table)); err == nil {
+			h.client.senderOf(key.(table)).noteCommit()
+		} else if errors.Is(err, errCommitUnknown) {
+			h.client.senderOf(key.(table)).noteInsert()
+		}
+		return true
+	})
 	if err != nil {
 		h.abandon()
 		if cause := h.abortCause.Load(); cause != nil && !errors.Is(err, errCommitUnknown) {
@@ -129,29 +133,47 @@ func (h *heldKey) commitReceipt(result outcome) (isKept bool, err error) {
 		}
 		return false, fmt.Errorf("onceward: the commit of a receipt has failed: %w%s", err, adviceFor(err))
 	}
-	return h.completeReceipt(result.response, unsent), nil
+	isKept = h.isKeyless || h.completeReceipt(result.response)
+	if len(tables) > 0 && isServerless() {
+		h.client.sendNow(h.ctx, tables)
+	}
+	return isKept, nil
+}
+
+// store runs the statements between the work and the COMMIT.
+func (h *heldKey) store(result outcome) error {
+	if h.isKeyless && len(result.events) == 0 {
+		_, err := h.tx.Exec(h.ctx, closeGuard)
+		return err
+	}
+	if _, err := h.tx.Exec(h.ctx, closeGuard+"; "+restoreSettings); err != nil {
+		return err
+	}
+	if len(result.events) > 0 {
+		name, err := insertEvents(h.ctx, h.tx.Query, result.events...)
+		if err != nil {
+			return err
+		}
+		h.tables.Store(table{h.database, name}, nil)
+	}
+	if h.isKeyless {
+		_, err := h.tx.Exec(h.ctx, "SELECT "+returnToWorkSettings)
+		return err
+	}
+	_, err := h.tx.Exec(h.ctx, storeReceipt+" RETURNING "+returnToWorkSettings, h.row(result.response)...)
+	return err
 }
 
 // completeReceipt completes the key of a committed receipt, and returns false if the cluster has refused the response. After
-// a failure, a retry finds the response in the receipt, and a sweep finds the events.
-func (h *heldKey) completeReceipt(response storedResponse, unsent string) (isKept bool) {
-	// If the events can't be read, the sweep says so.
-	events, _ := decodeEvents(unsent)
-	completed, err := h.complete(outcome{response, events})
+// a failure, a retry finds the response in the receipt.
+func (h *heldKey) completeReceipt(response storedResponse) (isKept bool) {
+	isKept, err := h.complete(outcome{response: response})
 	if refusalIn(err).Status != 0 && !isFenced(err) {
 		h.client.log().ErrorContext(h.ctx, "onceward: the cluster has refused the completion of a receipt", "account", h.account, "key", h.key, "error", err)
 		// Otherwise a retry would wait for the lease before it finds the receipt.
 		h.abandon()
 	}
-	if err != nil {
-		return true
-	}
-	if len(completed.refusedEvents) < len(events) {
-		ctx, cancel := context.WithTimeout(h.ctx, h.client.deadline)
-		defer cancel()
-		_, _ = execAlone(ctx, h.database, markSentUnlessLocked, append(h.rowNames(), unsent, orNull(encodeEvents(completed.refusedEvents)))...)
-	}
-	return completed.isResponseKept
+	return isKept || err != nil
 }
 
 func (h *heldKey) rollBack() {
@@ -178,33 +200,9 @@ func (h *heldKey) rowNames() []any {
 	return []any{h.scope, h.account, key}
 }
 
-func (h *heldKey) row(response storedResponse, unsent string) []any {
+func (h *heldKey) row(response storedResponse) []any {
 	encoded, _ := marshal(response)
-	return append(h.rowNames(), h.fingerprint, int64(math.Ceil(h.ttl.Seconds())), string(encoded), orNull(unsent))
-}
-
-// encodeEvents returns an empty string without events.
-func encodeEvents(events []json.RawMessage) string {
-	if len(events) == 0 {
-		return ""
-	}
-	encoded, _ := marshal(events)
-	return string(encoded)
-}
-
-func decodeEvents(unsent string) (events []json.RawMessage, err error) {
-	if unsent != "" {
-		err = json.Unmarshal([]byte(unsent), &events)
-	}
-	return events, err
-}
-
-// orNull makes NULL of an empty string.
-func orNull(text string) any {
-	if text == "" {
-		return nil
-	}
-	return text
+	return append(h.rowNames(), h.fingerprint, int64(math.Ceil(h.ttl.Seconds())), string(encoded), nil)
 }
 
 // sqlState is empty if the database has not responded. The errors of pgx and lib/pq have this method.

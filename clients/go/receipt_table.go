@@ -35,18 +35,18 @@ DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at
 	// Whoever has locked the row may be frozen. If it fails to mark the events, a later sweep does.
 	markSentUnlessLocked = markSent + ` AND EXISTS (SELECT 1 FROM onceward_receipts WHERE ` + sqlNamed + ` FOR UPDATE SKIP LOCKED)`
 
-	// The work may change its role and its search_path. The receipt is stored under those that its row was taken with, and
-	// the work's own return for its deferred triggers. All of this travels with other statements, and costs no round trip.
+	// The work may change its role and its search_path. The receipt and its events are stored under those that the transaction
+	// began with, and the work's own return for its deferred triggers. With a key, all of this travels with other statements.
 	saveSettings = `SELECT set_config('onceward.role', current_setting('role'), true),
 set_config('onceward.search_path', current_setting('search_path'), true)`
 	restoreSettings = `SELECT set_config('onceward.work_role', current_setting('role'), true),
 set_config('onceward.work_search_path', current_setting('search_path'), true);
 SELECT set_config(name, current_setting('onceward.' || name), true) FROM unnest(ARRAY['role', 'search_path']) AS name
 WHERE current_setting('onceward.' || name) <> ''`
-	returnToWorkSettings = `RETURNING set_config('role', current_setting('onceward.work_role'), true),
+	returnToWorkSettings = `set_config('role', current_setting('onceward.work_role'), true),
 set_config('search_path', current_setting('onceward.work_search_path'), true)`
 
 	listUnsent = `SELECT scope, account, key, unsent FROM onceward_receipts
-WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`
+WHERE unsent IS NOT NULL AND scope <> 'onceward:events' AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`
 	deleteExpired = `DELETE ` + sqlExpired + ` AND (scope, account, key) IN (SELECT scope, account, key ` + sqlExpired + ` LIMIT 1000 FOR UPDATE SKIP LOCKED)`
 )

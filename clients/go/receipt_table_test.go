@@ -1,6 +1,7 @@
 package onceward
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -12,7 +13,8 @@ func TestTheStatementsAreThoseOfTheManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
-	for _, statement := range []string{createTable, takeReceipt, readReceipt, openGuard, storeReceipt, markSent, listUnsent, deleteExpired} {
+	insertEvent := insertInto + fmt.Sprintf(eventRow, 1, 2, 3)
+	for _, statement := range []string{createTable, takeReceipt, readReceipt, openGuard, storeReceipt, insertEvent, markSent, listUnsent, deleteExpired} {
 		if !strings.Contains(words(string(page)), "```sql "+words(statement)+" ```") {
 			t.Errorf("the manual lacks: %s", statement)
 		}

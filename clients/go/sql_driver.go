@@ -74,6 +74,10 @@ func (t sqlTransaction) Query(ctx context.Context, statement string, arguments .
 	return found, cmp.Or(err, rows.Err())
 }
 
+func (t sqlTransaction) IsPartOf(receipt Transaction) bool {
+	return receipt == Transaction(t)
+}
+
 func (t sqlTransaction) Commit(context.Context) error {
 	return t.tx.Commit()
 }

@@ -1,13 +1,13 @@
 package onceward
 
 import (
+	"cmp"
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
-	"strings"
+	"strconv"
+	"time"
 )
 
 // Swept says what a sweep has done.
@@ -19,99 +19,111 @@ type Swept struct {
 	Deleted int `json:"deleted"`
 }
 
-// Sweep publishes the events that crashed attempts have left in their receipts, and deletes expired receipts. The
-// client does that every minute for each Database of its receipts. Call it yourself only if your process doesn't run
+// Sweep publishes the unsent events of the table in the database's search_path, and deletes its expired receipts. The
+// client does that every minute for each Database in its options. Call it yourself only if your process doesn't run
 // between requests. Sweeps may run concurrently, also in other languages.
 func (c *Client) Sweep(ctx context.Context, database Database) (Swept, error) {
-	driver, err := driverOf(database)
+	table, err := tableOf(database, "Sweep")
 	if err != nil {
-		return Swept{}, fmt.Errorf("onceward: %w", err)
-	} else if driver == nil {
-		return Swept{}, errors.New("onceward: Sweep needs a database")
+		return Swept{}, err
 	}
-	return c.sweep(ctx, driver)
-}
-
-func (c *Client) sweep(ctx context.Context, database Driver) (swept Swept, err error) {
-	for last := (unsentRow{}); ; {
-		rows, err := unsentAfter(ctx, database, last)
-		if err != nil {
-			return swept, err
-		} else if len(rows) == 0 {
-			break
-		}
-		for _, last = range rows {
-			if err := c.sweepRow(ctx, database, last, &swept); err != nil {
-				return swept, err
-			}
-		}
-	}
-	for count := int64(1); count > 0 && err == nil; swept.Deleted += int(count) {
-		count, err = execAlone(ctx, database, deleteExpired)
-	}
+	events := round{client: c, table: table}
+	err = events.run(ctx)
+	swept := Swept{Published: events.published}
+	err = cmp.Or(err, c.sweepReceipts(ctx, table, &swept))
 	return swept, err
 }
 
-type unsentRow struct {
-	scope, account, key, unsent string
+// UnsentAge returns how long the oldest unsent event has waited in the table in the database's search_path, in whole
+// seconds. Refused events count too. Without any, it returns 0. It calls no node.
+func (c *Client) UnsentAge(ctx context.Context, database Database) (time.Duration, error) {
+	table, err := tableOf(database, "UnsentAge")
+	if err != nil {
+		return 0, err
+	}
+	text, err := onlyValue(table.query(ctx, readUnsentAge))
+	if err != nil {
+		return 0, err
+	}
+	seconds, err := strconv.ParseInt(text, 10, 64)
+	return time.Duration(seconds) * time.Second, err
 }
 
-func unsentAfter(ctx context.Context, database Driver, last unsentRow) (found []unsentRow, err error) {
-	err = inOwnTransaction(ctx, database, func(tx Transaction) error {
-		rows, err := tx.Query(ctx, listUnsent, last.scope, last.account, last.key)
-		for _, row := range rows {
-			found = append(found, unsentRow{row[0], row[1], row[2], row[3]})
+func tableOf(database Database, caller string) (table, error) {
+	driver, err := driverOf(database)
+	if err != nil {
+		return table{}, fmt.Errorf("onceward: %w", err)
+	} else if driver == nil {
+		return table{}, errors.New("onceward: " + caller + " needs a database")
+	}
+	return table{database: driver}, nil
+}
+
+// sweepReceipts is the part of a sweep that follows its round. It deletes what has expired even while the cluster is down.
+func (c *Client) sweepReceipts(ctx context.Context, table table, swept *Swept) (err error) {
+	failure := c.publishOtherRows(ctx, table, swept)
+	for count := int64(1); count > 0 && err == nil; swept.Deleted += int(count) {
+		count, err = table.exec(ctx, deleteExpired)
+	}
+	return cmp.Or(failure, err)
+}
+
+// publishOtherRows publishes what no round does: refused events, and those that version 0.8.0 has stored in a receipt's own row.
+func (c *Client) publishOtherRows(ctx context.Context, table table, swept *Swept) (left error) {
+	for last := []string{"", "", ""}; ; {
+		rows, err := table.query(ctx, listUnsent, last[0], last[1], last[2])
+		if err != nil || len(rows) == 0 {
+			return cmp.Or(err, left)
 		}
-		return err
-	})
-	return found, err
+		if err = c.publishRows(ctx, table, rows, swept); err != nil && !errors.Is(err, errMessageLeft) {
+			return err
+		}
+		last, left = rows[len(rows)-1], cmp.Or(left, err)
+	}
 }
 
-func (c *Client) sweepRow(ctx context.Context, database Driver, row unsentRow, swept *Swept) error {
-	refuse := func(err error) {
-		c.log().ErrorContext(ctx, "onceward: an event of a receipt is not published", "account", row.account, "key", row.key, "error", err)
+// publishRows takes rows of listUnsent.
+func (c *Client) publishRows(ctx context.Context, table table, rows [][]string, swept *Swept) error {
+	refuse := func(row []string, err error) {
+		c.logRefusal(ctx, row[1], row[2], err)
 		swept.Refused++
 	}
-	events, err := decodeEvents(row.unsent)
-	if err != nil {
-		refuse(err)
-		return nil
+	var posted []*message
+	messages := make([][]*message, len(rows))
+	for index, row := range rows {
+		found, err := messagesIn(row[1], row[3])
+		if err != nil {
+			refuse(row, err)
+			continue
+		}
+		// Unlike that of a row that can't be read, this list is never nil.
+		messages[index], posted = append([]*message{}, found...), append(posted, found...)
 	}
-	var left []json.RawMessage
-	for _, event := range events {
-		_, err := c.publish(ctx, row.account, withApplication(event, row.account))
-		// Only this event has its id. A client in another language may have written its numbers differently.
-		if refusal := refusalIn(err); err == nil || (refusal.Status == http.StatusConflict && strings.Contains(refusal.Detail, "eventId")) {
-			swept.Published++
-		} else if refusal.Status == 0 {
+	failure := c.postMessages(ctx, posted)
+	for index, row := range rows {
+		var left []json.RawMessage
+		for _, message := range messages[index] {
+			if message.isPublished {
+				swept.Published++
+			} else if left = append(left, message.text); message.refusal != nil {
+				refuse(row, message.refusal)
+			}
+		}
+		if messages[index] == nil || (len(left) > 0 && len(left) == len(messages[index])) {
+			continue
+		}
+		if _, err := table.exec(ctx, markSentUnlessLocked, row[0], row[1], row[2], row[3], unsentOf(left)); err != nil {
 			return err
-		} else {
-			refuse(err)
-			left = append(left, event)
 		}
 	}
-	_, err = execAlone(ctx, database, markSentUnlessLocked, row.scope, row.account, row.key, row.unsent, orNull(encodeEvents(left)))
-	return err
+	return failure
 }
 
-// inOwnTransaction runs statements in a transaction that makes no serializable transaction of the app fail.
-func inOwnTransaction(ctx context.Context, database Driver, statements func(Transaction) error) error {
-	tx, err := database.BeginTransaction(ctx, sql.LevelReadCommitted)
-	if err != nil {
-		return err
+// unsentOf returns the value of the column unsent, which is NULL without events.
+func unsentOf(events []json.RawMessage) any {
+	if len(events) == 0 {
+		return nil
 	}
-	if err := statements(tx); err != nil {
-		_ = tx.Rollback(ctx)
-		return err
-	}
-	return tx.Commit(ctx)
-}
-
-// execAlone returns the number of rows that the statement has changed.
-func execAlone(ctx context.Context, database Driver, statement string, arguments ...any) (count int64, err error) {
-	err = inOwnTransaction(ctx, database, func(tx Transaction) error {
-		count, err = tx.Exec(ctx, statement, arguments...)
-		return err
-	})
-	return count, err
+	encoded, _ := marshal(events)
+	return string(encoded)
 }

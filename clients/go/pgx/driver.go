@@ -1,4 +1,4 @@
-// Package oncewardpgx lets Onceward's receipts use a pool of pgx 5.
+// Package oncewardpgx lets Onceward's receipts and events use a pool of pgx 5.
 package oncewardpgx
 
 import (
@@ -14,7 +14,7 @@ import (
 	"onceward"
 )
 
-// Database returns the value for the option Database, and for Sweep.
+// Database returns the value for the option Database, and for Sweep and UnsentAge.
 func Database(pool *pgxpool.Pool) onceward.Driver {
 	if pool == nil {
 		panic("onceward: Database needs a pool, not nil")

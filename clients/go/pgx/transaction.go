@@ -24,7 +24,11 @@ func (t *transaction) Exec(ctx context.Context, statement string, arguments ...a
 }
 
 func (t *transaction) Query(ctx context.Context, statement string, arguments ...any) ([][]string, error) {
-	rows, err := guardedTx{t.tx, &t.guard}.Query(ctx, statement, arguments...)
+	return queryTexts(ctx, guardedTx{t.tx, &t.guard}, statement, arguments)
+}
+
+func queryTexts(ctx context.Context, tx pgx.Tx, statement string, arguments []any) ([][]string, error) {
+	rows, err := tx.Query(ctx, statement, arguments...)
 	if err != nil {
 		return nil, err
 	}

@@ -56,7 +56,7 @@ func (c *Call) AwaitLastTry() {
 
 // outlastsShedding returns whether the call is on a key, a lease, a refund or a message, where giving up can lose work or money.
 func (c *Call) outlastsShedding() bool {
-	return c.Kind == Lease || strings.HasPrefix(c.Path, "/v1/idempotency") || strings.HasSuffix(c.Path, "/msg")
+	return c.Kind == Lease || strings.HasPrefix(c.Path, "/v1/idempotency") || strings.HasSuffix(c.Path, "/msg") || c.Path == "/v1/messages"
 }
 
 // isFinal returns whether a status ends the call. A balancer sheds load with 408 or 429. To a check, 429 is a decision.

@@ -18,9 +18,12 @@ import (
 
 // statements are what the application needs of a pool or a transaction.
 type statements struct {
-	exec   func(ctx context.Context, statement string, arguments ...any) error
-	row    func(ctx context.Context, statement string, arguments ...any) pgx.Row
-	commit func() error
+	exec             func(ctx context.Context, statement string, arguments ...any) error
+	row              func(ctx context.Context, statement string, arguments ...any) pgx.Row
+	commit, rollback func() error
+	// begin makes a savepoint in a transaction.
+	begin   func(ctx context.Context) (statements, error)
+	publish func(ctx context.Context, app string, event onceward.Event) (string, error)
 }
 
 // dbtx has the methods that the code of sqlc needs of pgx.
@@ -36,23 +39,63 @@ func open(driver string, connections int) (onceward.Database, statements) {
 	url := os.Getenv("DATABASE_URL") + "?sslmode=disable"
 	if driver == "pgx" {
 		pool := must(pgxpool.New(context.Background(), fmt.Sprint(url, "&pool_max_conns=", connections)))
-		return oncewardpgx.Database(pool), statements{exec: withoutResult(pool.Exec)}
+		return oncewardpgx.Database(pool), statements{exec: withoutResult(pool.Exec), begin: beginningInPgx(pool.Begin)}
 	}
 	pool := must(sql.Open("postgres", url))
 	pool.SetMaxOpenConns(connections)
 	pool.SetMaxIdleConns(connections)
-	return pool, statements{exec: withoutResult(pool.ExecContext)}
+	begin := func(ctx context.Context) (statements, error) {
+		tx, err := pool.BeginTx(ctx, nil)
+		return inSQL(tx), err
+	}
+	return pool, statements{exec: withoutResult(pool.ExecContext), begin: begin}
 }
 
 func txOf(ctx context.Context) statements {
 	if tx := oncewardpgx.Tx(ctx); tx != nil {
-		return statements{withoutResult(tx.Exec), tx.QueryRow, func() error { return tx.Commit(ctx) }}
+		return inPgx(ctx, tx)
 	}
-	tx := onceward.Tx(ctx)
-	row := func(ctx context.Context, statement string, arguments ...any) pgx.Row {
-		return tx.QueryRowContext(ctx, statement, arguments...)
+	return inSQL(onceward.Tx(ctx))
+}
+
+func inPgx(ctx context.Context, tx pgx.Tx) statements {
+	return statements{
+		exec: withoutResult(tx.Exec), row: tx.QueryRow, begin: beginningInPgx(tx.Begin),
+		commit:   func() error { return tx.Commit(ctx) },
+		rollback: func() error { return tx.Rollback(ctx) },
+		publish: func(ctx context.Context, app string, event onceward.Event) (string, error) {
+			return oncewardpgx.PublishTx(ctx, client, tx, app, event)
+		},
 	}
-	return statements{withoutResult(tx.ExecContext), row, tx.Commit}
+}
+
+func beginningInPgx(begin func(context.Context) (pgx.Tx, error)) func(context.Context) (statements, error) {
+	return func(ctx context.Context) (statements, error) {
+		tx, err := begin(ctx)
+		if err != nil {
+			return statements{}, err
+		}
+		return inPgx(ctx, tx), nil
+	}
+}
+
+func inSQL(tx *sql.Tx) statements {
+	all := statements{
+		exec: withoutResult(tx.ExecContext), commit: tx.Commit, rollback: tx.Rollback,
+		row: func(ctx context.Context, statement string, arguments ...any) pgx.Row {
+			return tx.QueryRowContext(ctx, statement, arguments...)
+		},
+		publish: func(ctx context.Context, app string, event onceward.Event) (string, error) {
+			return client.PublishTx(ctx, tx, app, event)
+		},
+	}
+	all.begin = func(ctx context.Context) (statements, error) {
+		savepoint := all
+		savepoint.commit = func() error { return all.exec(ctx, "RELEASE inner_work") }
+		savepoint.rollback = func() error { return all.exec(ctx, "ROLLBACK TO inner_work; RELEASE inner_work") }
+		return savepoint, all.exec(ctx, "SAVEPOINT inner_work")
+	}
+	return all
 }
 
 func withoutResult[T any](exec func(context.Context, string, ...any) (T, error)) func(context.Context, string, ...any) error {

@@ -1,6 +1,6 @@
 // Till is the application of tests/clients/receipts/apps/till.py in Go. Its argument is the number of its listening
 // socket. With "migrate" instead, it only makes the table. A KIND like "gin-pgx" chooses a router, and pgx instead of
-// database/sql.
+// database/sql. With ONLY_RECEIPTS, the client has no Database.
 package main
 
 import (
@@ -23,7 +23,7 @@ import (
 	oncewardpgx "onceward/pgx"
 )
 
-var client = must(onceward.New(onceward.Config{Nodes: strings.Fields(os.Getenv("ONCEWARD_NODES"))}))
+var client *onceward.Client
 
 func main() {
 	router, driver, _ := strings.Cut(os.Getenv("KIND"), "-")
@@ -32,6 +32,11 @@ func main() {
 		must(0, pool.exec(context.Background(), onceward.ReceiptsMigration))
 		return
 	}
+	config := onceward.Config{Nodes: strings.Fields(os.Getenv("ONCEWARD_NODES")), Database: database}
+	if os.Getenv("ONLY_RECEIPTS") != "" {
+		config.Database = nil
+	}
+	client = must(onceward.New(config))
 	user := func(r *http.Request) string { return r.Header.Get("x-user") }
 	keyed := func(ttl time.Duration) http.Handler {
 		options := onceward.IdempotencyOptions{Account: user, Lease: 2 * time.Second, Wait: 500 * time.Millisecond, TTL: ttl, Database: database}
@@ -77,6 +82,12 @@ func main() {
 		swept, err := client.Sweep(r.Context(), database)
 		respond(w, http.StatusOK, swept, err)
 	})
+	optional := client.Idempotency(onceward.IdempotencyOptions{Account: user, Database: database, Optional: true})
+	addOutbox(mux, database, pool, func(handler http.HandlerFunc) http.Handler { return routers.New(router, handler, optional) })
+	withoutDatabase := client.Idempotency(onceward.IdempotencyOptions{Account: user})
+	for path, inner := range map[string]routers.Middleware{"optional": optional, "required": receipts, "different": withoutDatabase} {
+		mux.Handle("POST /optional/"+path, routers.New(router, http.HandlerFunc(pay), optional, inner))
+	}
 	var app http.Handler = mux
 	if os.Getenv("OUTER") != "" {
 		app = client.Idempotency(onceward.IdempotencyOptions{Account: user, KeyHeader: os.Getenv("OUTER")})(app)
@@ -89,9 +100,14 @@ type payment struct {
 	Ref string `json:"ref"`
 }
 
-func insert(r *http.Request) (made payment, err error) {
-	ctx, tx := r.Context(), txOf(r.Context())
-	err = tx.row(ctx, "INSERT INTO payments (ref) VALUES ($1) RETURNING id, ref", r.URL.Query().Get("ref")).Scan(&made.ID, &made.Ref)
+func insert(r *http.Request) (payment, error) {
+	return insertIn(r, txOf(r.Context()))
+}
+
+func insertIn(r *http.Request, tx statements) (made payment, err error) {
+	const statement = "INSERT INTO payments (ref, amount) VALUES ($1, nullif($2::text, '')::integer) RETURNING id, ref"
+	ctx, query := r.Context(), r.URL.Query()
+	err = tx.row(ctx, statement, query.Get("ref"), query.Get("amount")).Scan(&made.ID, &made.Ref)
 	if statement := r.Header.Get("x-sql"); err == nil && statement != "" {
 		err = tx.exec(ctx, statement)
 	}
