@@ -109,13 +109,15 @@ def test_requests_and_jobs_need_no_key(kind, start):
 
 
 def test_an_event_is_sent_although_its_transaction_has_outlasted_the_first_looks(start):
-    app, to, other = start(), name(), name()
+    app, to = start(), name()
     with app.database.connect() as holder:
         holder.execute("SELECT pg_advisory_lock(1)")
         answer = threads.submit(run, app, event(to, 0), {"sql": WAIT})
         until(app.database.has_waiter)
-        run(app, event(other, 0))
-        assert (numbers_when_drained(app, other), numbers(to)) == ([0], [])
+        # Each of these rows shows that the app has looked once more.
+        for other in (name(), name(), name()):
+            add_backlog(app.database, other, 1)
+            assert (numbers_when_drained(app, other), numbers(to)) == ([0], [])
     answer.result()
     assert numbers_when_drained(app, to) == [0]
 
