@@ -59,6 +59,13 @@ def test_a_uuid_or_an_integer_names_the_same_as_its_text(onceward, make):
     assert onceward.usage(policy, str(name)).assignment.anchor.day == 15
 
 
+def test_publish_creates_a_missing_application_and_finds_one_by_its_id(onceward, account):
+    onceward.publish(name := f"{account} é/", "paid", {})
+    app = onceward.request("POST", "/api/v1/app?get_if_exists=true", {"name": "shop", "uid": name}).json()["id"]
+    onceward.publish(app, "paid", {})
+    assert len(onceward.request("GET", f"/api/v1/app/{app}/msg").json()["data"]) == 2
+
+
 @both
 @pytest.mark.parametrize("key", [uuid.uuid4(), 7, 0])
 def test_a_uuid_or_an_integer_can_be_the_key_of_a_call(api, call, key):

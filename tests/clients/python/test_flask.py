@@ -192,6 +192,8 @@ def test_publish_raises_in_the_handler_and_the_other_events_are_stored(app, clus
         request.environ["onceward.attempt"].publish("paid", payload := {"n": 1})
         with pytest.raises(TypeError, match="JSON object"):
             request.environ["onceward.attempt"].publish("paid", [payload.pop("n")])
+        with pytest.raises(ValueError, match="option `database`"):
+            request.environ["onceward.attempt"].publish("paid", {}, account="bob")
         return "paid"
 
     assert (app.test_client().post("/", headers=KEYED).text, cluster.messages) == ("paid", {"ann": [("paid", {"n": 1})]})

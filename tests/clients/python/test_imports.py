@@ -22,8 +22,9 @@ def imports_of(module: str) -> Iterator[str]:
 
 def layer_of(module: str) -> int:
     name = module.split(".")[1]
-    # Django finds a command only in the folder of its app.
-    is_public = name in ("__init__", "_client") or ".management." in module or not (name.startswith("_") or name in LAYERS)
+    # Django finds a command and the configuration only in the folder of their app.
+    is_of_app = ".management." in module or module.endswith(".receipts.apps")
+    is_public = name in ("__init__", "_client") or is_of_app or not (name.startswith("_") or name in LAYERS)
     return LAYERS.index("public" if is_public else name if name in LAYERS else "core")
 
 

@@ -70,6 +70,18 @@ def test_the_async_client_awaits_the_handler(nodes, account):
     assert (asyncio.run(twice()), len(events)) == ([True, False], 1)
 
 
+def test_a_handler_gets_the_event_type_if_it_names_it(onceward, account):
+    got, typed = [], signed() | {"Onceward-Event-Type": "order.paid"}
+    for number, (headers, handler) in enumerate([
+        (typed, lambda _, event_type: got.append(event_type)),
+        (signed(), lambda _, *, event_type: got.append(event_type)),
+        (typed, lambda event_type: got.append(event_type)),
+        (typed, lambda _, **more: got.append(more)),
+    ]):
+        onceward.handle_webhook(f"{account}-{number}", SECRET, headers, BODY, handler)
+    assert got == ["order.paid", None, {"order": "é"}, {}]
+
+
 def test_the_readme_handles_a_webhook_once(onceward):
     readme = (Path(__file__).parents[3] / "clients/python/README.md").read_text()
     code, events = readme.split("## Handle a webhook once")[1].split("```python")[1].split("```")[0], []

@@ -141,8 +141,8 @@ def test_a_public_sweep_leaves_the_events_of_another_cluster_in_other_schemas(po
         begin = {"account": own, "key": json.dumps(key), "fingerprint": "f", "on_lease_expiry": "takeover", "lease_ms": 100}
         client.request("POST", "/v1/idempotency/begin", begin).raise_for_status()
         time.sleep(0.2)
-        assert client.sweep(session) == receipts.Swept(published=2, deleted=1)
-    assert [messages(account) for account in (own, expired, foreign)] == [[{"n": 1}], [{"n": 1}], []]
+        assert client.sweep(session) == receipts.Swept(published=1)
+    assert [messages(account) for account in (own, expired, foreign)] == [[{"n": 1}], [], []]
     assert database.rows(f"SELECT account FROM {stranger}.onceward_receipts WHERE unsent IS NOT NULL") == [(foreign,)]
 
 

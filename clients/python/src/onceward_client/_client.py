@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import date
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -21,6 +22,7 @@ from ._fail_open import OnFailOpen
 from ._httpx import AsyncTransport, Transport
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, decide, lease_call
+from ._messages import with_application
 from ._middleware.client_address import client_address
 from ._nodes import Call, Nodes, as_name, requested_wait
 from ._once import Errors, Outcome
@@ -29,9 +31,11 @@ from ._plans import Usage, assign, usage
 from ._proxies import ProxiesOption
 from ._tokens import AsyncTokenOption, PathOption, Token, TokenOption
 from ._webhooks import Headers, handle_webhook
+from .receipts._databases import database_of
 from .receipts._once import once
-from .receipts._sweep import Swept, sweep
-from .receipts._sweeper import stop_sweeping
+from .receipts._publish import publish
+from .receipts._sweep import Swept, sweep, unsent_age
+from .receipts._sweeper import finish_sweeping, sweep_in_background
 
 
 class _Calls:
@@ -46,8 +50,11 @@ class _Calls:
         """
         return client_address(request, self._nodes.proxies)
 
-    def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None) -> Steps[str]:
+    def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None, transaction: Any) -> Steps[str]:
+        if transaction is not None:
+            return (yield from publish(self._nodes, app, event_type, payload, event_id, transaction))
         message = {"eventType": event_type, "eventId": as_name(event_id) or uuid.uuid4().hex, "payload": plain_json(payload)}
+        (message,) = with_application(as_name(app), [message])
         answer = yield from self._nodes.request(Call("POST", f"/api/v1/app/{quote(as_name(app), safe='')}/msg", message, (app,)))
         if answer.status_code != 202:
             raise Refused(answer)
@@ -79,14 +86,17 @@ class Onceward(_Calls):
         proxy: str | None = None,
         proxies: ProxiesOption = None,
         on_fail_open: OnFailOpen | None = None,
+        database: Any = None,
     ) -> None:
         route = Route(Token(token, token_file, is_async=False), transport, proxy, ca)
         self._connections = Connections(route)
         self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=False, on_fail_open=on_fail_open, proxies=proxies)
+        if database is not None:
+            sweep_in_background(self._nodes, database_of(database, is_async=False), is_early=True)
 
     def close(self) -> None:
-        stop_sweeping(self._nodes)
-        self._connections.close(self._nodes.all, self._nodes.deadline)
+        """First sends the events that this client has committed, for at most `deadline` seconds."""
+        self._connections.close(self._nodes.all, self._connections.run(finish_sweeping(self._nodes)))
 
     def __enter__(self) -> Onceward:
         return self
@@ -188,14 +198,18 @@ class Onceward(_Calls):
         return self._connections.run(once(self._nodes, account, key, work, **options))
 
     def sweep(self, database: Any) -> Swept:
-        """Publishes the events that receipts still have, and deletes expired receipts.
+        """Publishes the unsent events of the receipts' table, and deletes expired receipts.
 
-        A process that uses receipts does this in the background. Call it every minute only if none stays alive.
+        A process that uses the table does this in the background. Call it every minute only if none stays alive.
         """
         return self._connections.run(sweep(self._nodes, database))
 
+    def unsent_age(self, database: Any) -> int:
+        """Returns the age of the table's oldest unsent event in seconds, or 0 without one. Refused events count, too."""
+        return self._connections.run(unsent_age(self._nodes, database))
+
     def handle_webhook(
-        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0,
+        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[..., Any], *, lease: float = 30.0,
         renew_for: float = RENEW_MAX,
     ) -> bool:
         """Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns whether it ran.
@@ -203,12 +217,18 @@ class Onceward(_Calls):
         `sender` keeps the ids of several senders apart. If the handler raises, or this process dies, the sender's
         retry runs it again. So it does once the handler has run for `renew_for` seconds and its lease has ended.
         Raises `Unverified` for a wrong or old signature.
+
+        A handler with a parameter `event_type` gets the header `onceward-event-type` or `None`. The signature doesn't cover it.
         """
         return self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease, renew_for))
 
-    def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None) -> str:
-        """Sends a message to the endpoints of an application, and returns its id. The same `event_id` is sent once."""
-        return self._connections.run(self._publish(app, event_type, payload, event_id))
+    def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None, transaction: Any = None) -> str:
+        """Sends a message to the endpoints of an application, and returns its id. The same `event_id` is sent once.
+
+        `transaction` is a session or connection of SQLAlchemy, or an alias of Django inside `atomic`. The event is then a row in
+        that transaction, and is sent if and only if that commits. The call returns the event's id, and doesn't need the cluster.
+        """
+        return self._connections.run(self._publish(app, event_type, payload, event_id, transaction))
 
     def put_policy(self, name: str, **policy: Any) -> None:
         """Creates or replaces a policy, for example with `rate="10/min", burst=2`."""
@@ -235,15 +255,23 @@ class AsyncOnceward(_Calls):
         proxy: str | None = None,
         proxies: ProxiesOption = None,
         on_fail_open: OnFailOpen | None = None,
+        database: Any = None,
     ) -> None:
         route = Route(Token(token, token_file, is_async=True), transport, proxy, ca)
         self._connections = AsyncConnections(route)
         self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=True, on_fail_open=on_fail_open, proxies=proxies)
+        if database is not None:
+            self._connections.on_new_loop = partial(sweep_in_background, self._nodes, database_of(database, is_async=True))
+            # Without a running loop, the sweep starts with `async with` or the first call.
+            with suppress(RuntimeError):
+                self._connections.enter_loop()
 
     async def close(self) -> None:
-        await self._connections.close(self._nodes.all, self._nodes.deadline)
+        self._connections.on_new_loop = lambda: None
+        await self._connections.close(self._nodes.all, await self._connections.run(finish_sweeping(self._nodes)))
 
     async def __aenter__(self) -> AsyncOnceward:
+        self._connections.enter_loop()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -312,14 +340,17 @@ class AsyncOnceward(_Calls):
     async def sweep(self, database: Any) -> Swept:
         return await self._connections.run(sweep(self._nodes, database))
 
+    async def unsent_age(self, database: Any) -> int:
+        return await self._connections.run(unsent_age(self._nodes, database))
+
     async def handle_webhook(
-        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0,
+        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[..., Any], *, lease: float = 30.0,
         renew_for: float = RENEW_MAX,
     ) -> bool:
         return await self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease, renew_for))
 
-    async def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None) -> str:
-        return await self._connections.run(self._publish(app, event_type, payload, event_id))
+    async def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None, transaction: Any = None) -> str:
+        return await self._connections.run(self._publish(app, event_type, payload, event_id, transaction))
 
     async def put_policy(self, name: str, **policy: Any) -> None:
         await self._connections.run(self._put_policy(name, policy))

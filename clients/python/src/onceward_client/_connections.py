@@ -233,6 +233,11 @@ class AsyncConnections:
     def __init__(self, route: Route) -> None:
         self._route = route
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Loop] = {}
+        #: It is called in each event loop that begins to use the client.
+        self.on_new_loop: Callable[[], object] = lambda: None
+
+    def enter_loop(self) -> None:
+        self._loop()
 
     def _loop(self) -> _Loop:
         pid, loop = os.getpid(), asyncio.get_running_loop()
@@ -242,7 +247,9 @@ class AsyncConnections:
         if has_connections and any(other != pid for other, _ in self._loops.copy()):
             raise RuntimeError("this transport has connections of the parent process: make a client after the fork")
         _forget_closed(self._loops)
-        return self._loops.setdefault((pid, loop), _Loop(self._route, loop))
+        new = self._loops.setdefault((pid, loop), _Loop(self._route, loop))
+        self.on_new_loop()
+        return new
 
     def run(self, steps: Steps[T]) -> Coroutine[Any, Any, T]:
         return take_async(steps, self._send)

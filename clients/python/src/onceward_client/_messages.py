@@ -1,11 +1,11 @@
-"""The webhook messages that a completion publishes. They are checked by a node's rules while the handler can still fail."""
+"""The webhook messages that are published later. They are checked by a node's rules while the caller can still fail."""
 
 from __future__ import annotations
 
 import re
 from typing import Any
 
-from ._nodes import to_bytes, to_json
+from ._nodes import as_name, to_bytes, to_json
 from ._plain_json import plain_json
 
 MESSAGES_MAX = 16
@@ -13,6 +13,7 @@ MESSAGES_MAX = 16
 PAYLOAD_BYTES_MAX = 1 << 20
 PAYLOAD_DEPTH_MAX = 128
 EVENT_TYPE = re.compile(r"[a-zA-Z0-9_.-]{1,256}")
+ACCOUNT_BYTES_MAX = 255
 
 
 class _Message(dict[str, Any]):
@@ -22,7 +23,18 @@ class _Message(dict[str, Any]):
 
 
 def add_message(messages: list[Any], event_type: str, payload: Any) -> None:
-    """Appends a message with a copy of the payload. Raises `TypeError` or `ValueError` if a node would refuse it."""
+    """Appends a message to those of a request. Raises `TypeError` or `ValueError` if a node would refuse them."""
+    message = checked_message(event_type, payload)
+    if len(messages) >= MESSAGES_MAX:
+        raise ValueError(f"a request can publish at most {MESSAGES_MAX} events")
+    size = sum(each.payload_bytes for each in (*messages, message))
+    if size > PAYLOAD_BYTES_MAX:
+        raise ValueError(f"the payloads of a request must have at most {PAYLOAD_BYTES_MAX} bytes in all, not {size}")
+    messages.append(message)
+
+
+def checked_message(event_type: str, payload: Any) -> _Message:
+    """The message has a copy of the payload."""
     event_type, payload = plain_json(event_type), plain_json(payload)
     if not isinstance(event_type, str):
         raise TypeError("an event type must be a string, like payment.created")
@@ -32,14 +44,27 @@ def add_message(messages: list[Any], event_type: str, payload: Any) -> None:
         raise TypeError("a payload must be a JSON object, such as a dict")
     if _depth(payload) > PAYLOAD_DEPTH_MAX:
         raise ValueError(f"a payload must be at most {PAYLOAD_DEPTH_MAX} levels deep")
-    if len(messages) >= MESSAGES_MAX:
-        raise ValueError(f"a request can publish at most {MESSAGES_MAX} events")
     message = _Message(eventType=event_type, payload=payload)
-    message.payload_bytes = len(to_bytes(to_json(payload)))
-    size = sum(each.payload_bytes for each in (*messages, message))
+    message.payload_bytes = size = len(to_bytes(to_json(payload)))
     if size > PAYLOAD_BYTES_MAX:
-        raise ValueError(f"the payloads of a request must have at most {PAYLOAD_BYTES_MAX} bytes in all, not {size}")
-    messages.append(message)
+        raise ValueError(f"a payload must have at most {PAYLOAD_BYTES_MAX} bytes, not {size}")
+    return message
+
+
+def checked_account(account: Any) -> str:
+    if not isinstance(name := as_name(account), str):
+        raise TypeError("an event's recipient must be a string, an integer or a UUID")
+    if re.search(r"[\0-\x1f\x7f-\x9f\ud800-\udfff]", name) or not 1 <= len(name.encode()) <= ACCOUNT_BYTES_MAX:
+        raise ValueError(f"an event's recipient must be 1 to {ACCOUNT_BYTES_MAX} bytes without control characters")
+    return str.__str__(name)
+
+
+def checked_event_id(event_id: Any) -> str | None:
+    if not isinstance(name := as_name(event_id), str | None):
+        raise TypeError("an event's id must be a string, an integer or a UUID")
+    if name and not EVENT_TYPE.fullmatch(name):
+        raise ValueError("an event's id must be 1 to 256 letters, digits, '-', '_' or '.'")
+    return name
 
 
 def with_application(account: str, messages: list[Any]) -> list[Any]:

@@ -42,7 +42,7 @@ RESENDS_MAX = 3
 # For this long after a redirect, more of them are expected.
 REDIRECTS_FOR = 60.0
 # The calls that are retried if they are shed: on keys and leases, refunds and publishing. For a check, 429 is final.
-RETRIED_IF_SHED = re.compile(r"/v1/idempotency/.*|/v1/limits/(extend|settle|refund)|/api/v1/app/[^/]+/msg")
+RETRIED_IF_SHED = re.compile(r"/v1/idempotency/.*|/v1/limits/(extend|settle|refund)|/api/v1/app/[^/]+/msg|/v1/messages")
 
 
 class Call:
@@ -120,6 +120,8 @@ class Nodes:
         self.proxies = proxies_of(proxies)
         #: Whether a `FakeCluster` responds.
         self.is_fake = hasattr(route.transport, "_is_fake_cluster")
+        #: The blocking client that sends this one's events, because its event loops may end with their requests.
+        self.swept_by: Nodes | None = None
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
         self.is_direct = route.is_direct
         #: Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one.

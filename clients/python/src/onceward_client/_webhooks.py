@@ -9,6 +9,7 @@ import inspect
 import json
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from ._calls import Steps
@@ -35,7 +36,7 @@ def handle_webhook(
     secret: str | Sequence[str],
     headers: Headers,
     body: bytes | str,
-    handler: Callable[[Any], Any],
+    handler: Callable[..., Any],
     lease: float,
     renew_for: float,
 ) -> Steps[bool]:
@@ -44,6 +45,9 @@ def handle_webhook(
     raw = body.encode() if isinstance(body, str) else bytes(body)
     webhook_id = _verified_id([_key(each) for each in ([secret] if isinstance(secret, str) else secret)], headers, raw)
     event = json.loads(raw)
+    if _takes_event_type(handler):
+        types = (value for name, value in headers.items() if name.lower() == "onceward-event-type")
+        handler = partial(handler, event_type=next(types, None))
 
     def work() -> Any:
         result = handler(event)
@@ -51,6 +55,15 @@ def handle_webhook(
 
     once = Once(nodes, sender, webhook_id, work, lease=lease, renew_for=renew_for, not_done=Exception, **OPTIONS)
     return not (yield from once.steps()).replayed
+
+
+def _takes_event_type(handler: Callable[..., Any]) -> bool:
+    """Whether it has a parameter with that name, besides the one for the payload."""
+    try:
+        signature = inspect.signature(handler)
+        return signature.bind(None, event_type=True).arguments.get("event_type") is True
+    except (TypeError, ValueError):
+        return False
 
 
 async def _without_result(running: Awaitable[Any]) -> None:

@@ -173,10 +173,16 @@ def _key_handler(onceward: Client, options: Mapping[str, Any], layer: Layer | No
     key_handler = KeyHandler.of(onceward._nodes, options, _adapted(onceward, options), layer)
     if isinstance(key_handler.database, str):
         check_blocks()
-        _aliases.add(key_handler.database)
-        # Commands import the views, too. A server may do so only during its first request.
-        request_finished.connect(_start_sweeps)
+        sweep_after_requests(key_handler.database)
+        if isinstance(onceward, AsyncOnceward):
+            onceward._nodes.swept_by = _client(is_async=False)._nodes
     return key_handler
+
+
+def sweep_after_requests(alias: str) -> None:
+    """Commands load the apps and import the views, too. A server may import them only during its first request."""
+    _aliases.add(alias)
+    request_finished.connect(_start_sweeps)
 
 
 def _start_sweeps(**_: object) -> None:
@@ -316,7 +322,10 @@ def _client(is_async: bool) -> Client:
     if is_async not in _clients or _clients[is_async][0] is not arguments:
         if is_async in _clients:
             stop_sweeping(_clients[is_async][1]._nodes)
-        _clients[is_async] = arguments, (AsyncOnceward if is_async else Onceward)(**arguments)
+        options = dict(arguments)
+        if alias := options.pop("database", None):
+            sweep_after_requests(alias)
+        _clients[is_async] = arguments, (AsyncOnceward if is_async else Onceward)(**options)
     return _clients[is_async][1]
 
 

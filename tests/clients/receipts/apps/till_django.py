@@ -1,5 +1,6 @@
 import os
 import sys
+from functools import partial
 from urllib.parse import urlsplit
 
 import django
@@ -7,7 +8,7 @@ import till
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core import asgi, management, wsgi
-from django.db import connection, models
+from django.db import connection, models, transaction
 from django.http import Http404, HttpResponse, JsonResponse
 from django.urls import path
 from django.utils.deprecation import MiddlewareMixin
@@ -62,17 +63,45 @@ def answer(request, payment):
     return JsonResponse(body, status=till.finish(request.headers, request.onceward, body, Http404))
 
 
+def pay_plainly(user, query, statement):
+    try:
+        with transaction.atomic():
+            payment = Payment.objects.create(ref=query["ref"], amount=query.get("amount"))
+            onceward.publish(user, "payment.created", body := {"id": payment.pk, "ref": payment.ref}, transaction="default")
+            if statement:
+                connection.cursor().execute(statement)
+            till.end_plain(query)
+        return body
+    finally:
+        if query.get("job"):
+            connection.close()
+
+
+def plain(request):
+    write = partial(pay_plainly, request.headers["x-user"], request.GET, request.headers.get("x-sql"))
+    body, status = till.plain(write, request.GET)
+    return JsonResponse(body, status=status)
+
+
+def is_plain(request):
+    return request.path == "/plain" and "idempotency-key" not in request.headers
+
+
 def pay(request):
+    if is_plain(request):
+        return plain(request)
     return answer(request, Payment.objects.create(ref=request.GET["ref"]))
 
 
 async def pay_async(request):
+    if is_plain(request):
+        return await sync_to_async(plain)(request)
     return await sync_to_async(answer)(request, await Payment.objects.acreate(ref=request.GET["ref"]))
 
 
 is_async = till.KIND == "django-async"
 view = pay_async if is_async else pay
-urlpatterns = [
+urlpatterns = [] if "WITHOUT_VIEWS" in os.environ else [
     path("pay", idempotent(**till.KEYED, database="default")(view)),
     path("brief", idempotent(**till.KEYED, database="default", ttl=1)(view)),
     path("plain", idempotent(**till.KEYED)(view)),

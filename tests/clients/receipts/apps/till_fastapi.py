@@ -1,13 +1,16 @@
+import asyncio
+from functools import partial
+
 import till
 import till_sqlalchemy
 from fastapi import Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import JSONResponse
-from sqlalchemy import create_engine
+from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from starlette.concurrency import run_in_threadpool
 
-from onceward_client import AsyncOnceward
+from onceward_client import AsyncOnceward, Onceward
 from onceward_client.fastapi import Routes
 
 app, onceward = FastAPI(), AsyncOnceward(**till.CLIENT)
@@ -32,11 +35,36 @@ async def async_session():
 is_async = till.KIND == "fastapi-async"
 late = Depends(async_session if is_async else blocking_session)
 early = Depends(late.dependency, scope="function")
+blocking, jobs = Onceward(**till.CLIENT), set()
+
+
+async def pay_plainly(user, query, statement):
+    async with AsyncSession(engine) as session, session.begin():
+        session.add(payment := till_sqlalchemy.Payment(ref=query["ref"], amount=int(query.get("amount", 0))))
+        await session.flush()
+        await onceward.publish(user, "payment.created", body := {"id": payment.id, "ref": payment.ref}, transaction=session)
+        if statement:
+            await session.execute(text(statement))
+        till.end_plain(query)
+    return body
+
+
+async def plain(request):
+    given = request.headers["x-user"], (query := request.query_params), request.headers.get("x-sql")
+    if not is_async:
+        return await run_in_threadpool(till.plain, partial(till_sqlalchemy.pay_plainly, blocking, Sessions, *given), query)
+    if not query.get("job"):
+        return await pay_plainly(*given), 201
+    jobs.add(job := asyncio.create_task(pay_plainly(*given)))
+    job.add_done_callback(jobs.discard)
+    return {}, 202
 
 
 def add(path, dependency, **options):
     @app.post(path, dependencies=[Depends(routes.idempotent(**till.KEYED, **options))])
     async def pay(ref: str, request: Request, session=dependency):
+        if path == "/plain" and "idempotency-key" not in request.headers:
+            return JSONResponse(*await plain(request))
         given = ref, request.headers, request.state.onceward, HTTPException(404)
         if is_async:
             return JSONResponse(*await session.run_sync(till_sqlalchemy.pay, *given))

@@ -1,7 +1,10 @@
+from functools import partial
+
 import till
 import till_sqlalchemy
 from flask import Flask, request
 from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy.orm import sessionmaker
 from werkzeug.exceptions import NotFound
 
 from onceward_client import Onceward
@@ -14,6 +17,12 @@ db = SQLAlchemy(app)
 
 def pay():
     return till_sqlalchemy.pay(db.session, request.args["ref"], request.headers, request.environ["onceward.attempt"], NotFound)
+
+
+@app.post("/plain")
+def plain():
+    given = request.headers["x-user"], request.args, request.headers.get("x-sql")
+    return till.plain(partial(till_sqlalchemy.pay_plainly, onceward, sessionmaker(db.engine), *given), request.args)
 
 
 for name, options in {"pay": {}, "brief": {"ttl": 1}}.items():

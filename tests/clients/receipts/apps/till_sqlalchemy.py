@@ -15,6 +15,7 @@ class Payment(Base):
     __tablename__ = "payments"
     id: Mapped[int] = mapped_column(primary_key=True)
     ref: Mapped[str]
+    amount: Mapped[int | None]
 
 
 def pay(session, ref, headers, attempt, refusal):
@@ -31,6 +32,17 @@ def pay(session, ref, headers, attempt, refusal):
         session.connection().commit()
     body = {"id": payment.id, "ref": ref}
     return body, till.finish(headers, attempt, body, refusal)
+
+
+def pay_plainly(onceward, sessions, user, query, statement):
+    with sessions.begin() as session:
+        session.add(payment := Payment(ref=query["ref"], amount=int(query.get("amount", 0))))
+        session.flush()
+        onceward.publish(user, "payment.created", body := {"id": payment.id, "ref": payment.ref}, transaction=session)
+        if statement:
+            session.execute(text(statement))
+        till.end_plain(query)
+    return body
 
 
 if __name__ == "__main__":

@@ -67,6 +67,10 @@ def rules_of(policies: Policies, apps: Container[str], call: list[str], body: Js
             yield _length(body_of(body.get("response", {}))) <= BODY_BYTES_MAX, "a response has at most 256 KiB"
             for message in body.get("messages", ()):
                 yield from _of_message(message)
+        case ["POST", "v1", "messages"]:
+            yield 1 <= len(body["messages"]) <= 1_000, "a call has 1 to 1000 messages"
+            for message in body["messages"]:
+                yield from _of_message(message)
         case ["POST", "api", "v1", "app", app, "msg"]:
             yield from _of_message(body)
             yield app in apps or body.get("application"), "the application must be created first"

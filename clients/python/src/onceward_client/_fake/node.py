@@ -32,7 +32,7 @@ class FakeNode:
             log.warning("a real node would refuse %s %r: %s", call[0], "/" + "/".join(call[1:]), broken[0])
             headers["onceward-warning"] = "1"
         status, answer = self._reply(call, body)
-        enforced = [result for result in answer.get("results", ()) if not result.get("shadow")]
+        enforced = [result for result in answer.get("results", ()) if "allowed" in result and not result.get("shadow")]
         if told := min(enforced, key=lambda result: (result["allowed"], result["remaining"]), default=None):
             headers |= {"ratelimit-limit": str(told["limit"]), "ratelimit-remaining": str(told["remaining"])}
             headers |= {"retry-after": str(-(-told["retry_after_ms"] // 1000))} if told["retry_after_ms"] else {}
@@ -70,7 +70,13 @@ class FakeNode:
                 return status, {"id": app}
             case ["POST", "api", "v1", "app", app, "msg"]:
                 return self._publish(app, body)
+            case ["POST", "v1", "messages"]:
+                return 200, {"results": [self._publish_for_account(dict(message)) for message in body["messages"]]}
         return problem(404, "not_found", f"the fake cluster has nothing at /{'/'.join(call[1:])}")
+
+    def _publish_for_account(self, message: Json) -> Json:
+        status, answer = self._publish(message.pop("account"), message | {"application": True})
+        return answer | {"status": status}
 
     def _publish(self, app: str, message: Json) -> Reply:
         if message.get("application"):

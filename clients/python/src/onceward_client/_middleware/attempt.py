@@ -10,7 +10,7 @@ from .._attempts import RENEW_MAX, Held, Stored
 from .._calls import Steps, Unavailable
 from .._errors import Fenced, Refused
 from .._log import log
-from .._messages import add_message
+from .._messages import add_message, checked_account
 from ..receipts._receipt import Receipt
 from ..receipts._transaction import is_conflict
 from .key_settings import KeySettings
@@ -50,13 +50,19 @@ class Attempt:
         self._is_disputed = False
         self._stop_renewing = held.nodes.start(held.renew(settings.lease, RENEW_MAX))
 
-    def publish(self, event_type: str, payload: Any) -> None:
+    def publish(self, event_type: str, payload: Any, account: Any = None) -> None:
         """Publishes an event to the account's endpoints, in the same step that stores a response below 500.
 
+        With the option `database`, `account` may name another recipient than the caller.
         Raises `TypeError` or `ValueError` for an event that the cluster would refuse.
         """
         if self._has_ended or self._is_committed():
             raise RuntimeError("the response of this attempt is already stored; publish events before the handler answers")
+        self._add_message(self.account if account is None else checked_account(account), event_type, payload)
+
+    def _add_message(self, account: str, event_type: str, payload: Any) -> None:
+        if account != self.account:
+            raise ValueError("an event for another account than the caller's needs the middleware's option `database`")
         add_message(self._messages, event_type, payload)
 
     def release(self) -> None:
@@ -152,6 +158,10 @@ class ReceiptedAttempt(Attempt):
 
     def _is_committed(self) -> bool:
         return self._receipt.is_committed
+
+    def _add_message(self, account: str, event_type: str, payload: Any) -> None:
+        add_message(self._messages, event_type, payload)
+        self._messages[-1]["account"] = account
 
     def keep(self) -> None:
         super().keep()

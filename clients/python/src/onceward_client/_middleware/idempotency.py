@@ -68,6 +68,9 @@ class KeyHandler(KeySettings):
         check_names(options, ["account", *IdempotencyOptions.__annotations__])
         if not callable(options.get("account")):
             raise TypeError("account must be a function that says whose request it is")
+        if options.get("database") is not None:
+            # A receipt keeps a second attempt out by itself, so a retry needn't wait long for a dead process.
+            options = {"lease": 5.0, **options}
         return cls(nodes, layer, **options, given=given)
 
     def start_sweep(self) -> None:

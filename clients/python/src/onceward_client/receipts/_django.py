@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Callable, Hashable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from asgiref.sync import sync_to_async
+from django.core.signals import request_finished
 from django.db import connections, transaction
 from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, atomic
 
-from .._calls import Work
+from .._calls import Steps, Work
 from ._django_blocks import check_blocks, is_in_block, is_in_own_block, watch_blocks
 from ._fence import check_fences
 from ._statements import is_write, may_have_written, normalized, savepoint_in
@@ -189,27 +192,57 @@ class DjangoTransaction(Transaction):
     def another(self) -> Transaction:
         return DjangoTransaction(self._alias, self._is_async, self._is_in_request)
 
-    def for_sweeper(self) -> tuple[Hashable, Transaction] | None:
-        # Test runners add this outbox. Their databases come and go.
-        is_in_test = hasattr(sys.modules.get("django.core.mail"), "outbox")
+    def for_sweeper(self, is_async: bool, is_early: bool) -> tuple[Hashable, Transaction] | None:
         is_in_memory = getattr(connections[self._alias], "is_in_memory_db", bool)()
-        return None if is_in_test or is_in_memory else (self._alias, _Sweeping(self._alias, self._is_async, False))
+        return None if _is_in_test() or is_in_memory else (self._alias, _Sweeping(self._alias, is_async, is_early))
 
 
 class _Sweeping(DjangoTransaction):
     """It runs outside of the threads of requests, where nothing else would close its connection."""
 
+    #: The process that has served a request, and so forks no workers.
+    serving_process = 0
+
+    def __init__(self, alias: str, is_async: bool, is_early: bool) -> None:
+        super().__init__(alias, is_async, is_in_request=False)
+        self._is_early = is_early
+        if is_early:
+            request_finished.connect(_note_request)
+
+    def may_sweep(self) -> bool:
+        has_pool = connections.settings[self._alias].get("OPTIONS", {}).get("pool")
+        return not (_is_in_test() or (self._is_early and has_pool and self.serving_process != os.getpid()))
+
     def step(self, function: Callable[[], Any]) -> Work:
         def run() -> Any:
             try:
                 return function()
-            finally:
+            except Exception:
                 connections[self._alias].close()
+                raise
 
-        return Work(sync_to_async(run, thread_sensitive=False) if self._is_async else run)
+        return Work(sync_to_async(run, thread_sensitive=False, executor=_thread_of(os.getpid())) if self._is_async else run)
+
+    def rest(self) -> Steps[None]:
+        yield self.step(lambda: connections[self._alias].close())
 
     def another(self) -> Transaction:
-        return _Sweeping(self._alias, self._is_async, False)
+        return _Sweeping(self._alias, self._is_async, self._is_early)
+
+
+def _note_request(**_: object) -> None:
+    _Sweeping.serving_process = os.getpid()
+
+
+@cache
+def _thread_of(_process: int) -> ThreadPoolExecutor:
+    """Each thread has a connection of its own, so all statements of asynchronous sweepers run in one."""
+    return ThreadPoolExecutor(1, "onceward")
+
+
+def _is_in_test() -> bool:
+    """Test runners add this outbox. Their databases come and go."""
+    return hasattr(sys.modules.get("django.core.mail"), "outbox")
 
 
 def is_only_in_receipt(alias: str) -> bool:

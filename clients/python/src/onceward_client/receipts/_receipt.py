@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import re
 import time
-import uuid
 from collections.abc import Mapping
 from enum import Enum, auto
 from functools import partial
@@ -22,9 +22,11 @@ from .._errors import Refused
 from .._log import log
 from .._warnings import Warnings
 from . import _table
+from ._events import insert_events
 from ._fence import Fence
+from ._sending import send_now
 from ._sweeper import sweep_in_background
-from ._transaction import OtherAttempt, Transaction, is_conflict, state_of
+from ._transaction import OtherAttempt, Transaction, Wake, is_conflict, state_of
 
 _UNUSED = "%s ran no statement in the transaction of its receipt"
 _ADVICE = (
@@ -33,6 +35,8 @@ _ADVICE = (
 )
 #: Paths that differ only in segments with a digit share one warning.
 _ID = re.compile(r"(?<=/)[^/\d]*\d[^/]*")
+#: The platforms that set these variables may freeze a process after its response.
+_SERVERLESS = ("AWS_LAMBDA_FUNCTION_NAME", "VERCEL", "K_SERVICE", "FUNCTIONS_WORKER_RUNTIME")
 
 
 class Found(Enum):
@@ -51,8 +55,9 @@ class Receipt:
     is_stored = False
     _held: Held
     _fence: Fence | None = None
-    #: The schema of the table, if this attempt has taken its row.
-    _schema = ""
+    #: It is `None` if nothing runs in the background.
+    _wake: Wake | None = None
+    _has_events = False
 
     def __init__(self, transaction: Transaction, scope: str, begin: Mapping[str, Any]) -> None:
         """It must be made before its key is begun, because it counts the age of the lease."""
@@ -60,7 +65,6 @@ class Receipt:
         self._names = {"scope": scope, "account": begin["account"], "key": _bare(str(begin["key"]))}
         self._row = self._names | {"fingerprint": begin["fingerprint"], "ttl": math.ceil(begin["ttl_ms"] / 1000)}
         self._made_at = monotonic(), time.time()
-        self._unsent: str | None = None
         self._is_committing = self.is_committed = False
         self._failure: Exception | None = None
 
@@ -69,7 +73,8 @@ class Receipt:
         self._held = held
         try:
             found: Found = yield self.transaction.step(self._take)
-            sweep_in_background(held.nodes, self.transaction, self._schema or self.transaction.schema or None)
+            schema = self.transaction.schema if found is Found.NOTHING else self.transaction.schema or None
+            self._wake = sweep_in_background(held.nodes, self.transaction, schema)
             # While this process slept, another may have done the work, and its receipt may have been swept.
             if found is Found.NOTHING and (yield from self._is_lost(after=self._lease)):
                 found = Found.OTHER_ATTEMPT
@@ -96,16 +101,17 @@ class Receipt:
         transaction = self.transaction
         transaction.begin()
         # This response stays only if the work gets a commit past its adapter.
-        row = self._row | {"response": json.dumps(not_kept(500)), "unsent": None}
+        row = self._row | {"response": json.dumps(not_kept(500))}
         if taken := transaction.execute(_table.TAKE, **row):
-            self._schema = taken[0][0]
+            # The work may change the search path.
+            transaction.schema = taken[0][0]
             transaction.start_work(row)
             return Found.NOTHING
         rows = transaction.execute(_table.READ, **self._names)
         transaction.rollback()
         if not rows:
             return Found.OTHER_ATTEMPT
-        fingerprint, response, self._unsent = rows[0]
+        fingerprint, response = rows[0]
         self.response = json.loads(response)
         return Found.RESPONSE if fingerprint == self._row["fingerprint"] else Found.OTHER_REQUEST
 
@@ -146,15 +152,17 @@ class Receipt:
             # A statement may wait right behind the commit.
             self._close_fence()
         else:
-            # The ids are random, because a key may be used again after its expiry.
-            self._unsent = json.dumps([message | {"eventId": uuid.uuid4().hex} for message in messages]) if messages else None
-            self.response, self.is_stored = response, True
-            self.transaction.execute(_table.STORE, **self._row, response=json.dumps(response), unsent=self._unsent)
+            self.response, self.is_stored, self._has_events = response, True, bool(messages)
+            if messages:
+                insert_events(self._held.nodes, self.transaction, messages)
+            self.transaction.execute(_table.STORE, **self._row, response=json.dumps(response))
         self._is_committing = True
         self.transaction.commit()
         self.is_committed = True
         if self._fence:
             self._fence.is_at_work = False
+        if self._wake and self._has_events and not self.transaction.is_inner:
+            self._wake(None)
 
     def may_be_committed(self, error: BaseException | None) -> bool:
         """Whether the database may have committed although `commit` has raised this: the connection was lost or ended."""
@@ -193,24 +201,23 @@ class Receipt:
             warnings.once(f"{_UNUSED}, and {outcome}. {_ADVICE}", work, subject=_ID.sub("", route or ""))
 
     def complete(self) -> Steps[bool]:
-        """Tells the cluster. If that fails, a retry finds the response and `sweep` the events.
+        """Tells the cluster, after the real commit. If that fails, a retry finds the response.
 
         Returns false if the cluster has refused the response.
         """
-        unsent = json.loads(self._unsent or "[]")
-        messages = list(unsent)
+        is_inner = self.transaction.is_inner
+        if self._wake and self._has_events and is_inner:
+            self._wake(None)
         try:
-            is_kept = yield from self._held.complete(self.response, messages)
+            is_kept = yield from self._held.complete(self.response, [])
         except (Unavailable, Refused) as error:
             log.info("the idempotency key %r has only its receipt so far: %s", self._held.key, error)
-            return True
-        try:
-            if messages:
-                left = [message for message in unsent if message not in messages]
-                marks = {"unsent": self._unsent, "left": json.dumps(left) if left else None}
-                yield self.transaction.aside(_table.MARK_SENT, **self._names, **marks)
-        except Exception as error:
-            log.info("the receipt of the idempotency key %r is left to the sweep: %s", self._held.key, error)
+            if isinstance(error, Unavailable):
+                return True
+            is_kept = True
+        # The work may also have called the client's `publish`, for which a test's transaction reports no commit.
+        if any(map(os.environ.get, _SERVERLESS)) or (not self._wake and (self._has_events or is_inner)):
+            yield from send_now(self._held.nodes, self.transaction)
         return is_kept
 
 

@@ -6,11 +6,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
-from .._calls import Work
+from .._calls import Steps, Work
 from .._libraries import is_instance
 from ._table import DIALECTS
 
 Rows = Sequence[Sequence[Any]]
+#: Tells a sweeper of a commit with events. If the COMMIT is still to come, it gets a function that says whether that has ended.
+Wake = Callable[[Callable[[], bool] | None], None]
 
 
 class OtherAttempt(RuntimeError):
@@ -57,9 +59,25 @@ class Transaction(ABC):
     @abstractmethod
     def another(self) -> Transaction: ...
 
-    def for_sweeper(self) -> tuple[Hashable, Transaction] | None:
-        """The database's name, and a transaction that shares no connection with a request. `None` if there can be none."""
+    def for_sweeper(self, is_async: bool, is_early: bool) -> tuple[Hashable, Transaction] | None:
+        """The database's name, and a transaction that shares no connection with a request. `None` if there can be none.
+
+        With `is_early`, it leaves no connection in a pool, because the process may yet fork.
+        """
         return None
+
+    def may_sweep(self) -> bool:
+        """Whether a sweeper may use this transaction now."""
+        return True
+
+    def rest(self) -> Steps[None]:
+        """A sweeper has no more statements for now."""
+        yield from ()
+
+    def find_schema(self) -> str | None:
+        """The schema of the table that a receipt or an event would go to."""
+        rows = self.execute("{visible}")
+        return rows[0][0] if rows else None
 
     def start_work(self, row: Mapping[str, Any]) -> None:  # noqa: B027
         """Hands the transaction to the caller's work, which must not be able to end it."""
@@ -108,10 +126,17 @@ class Transaction(ABC):
 
     def aside(self, statement: str, waits_for_locks: bool = True, /, **values: Any) -> Work:
         """A step that commits one statement by itself. It makes no serializable transaction of the application fail."""
+        return self._aside(lambda other: other.execute(statement, **values), waits_for_locks)
+
+    def own_schema(self) -> Work:
+        """`find_schema` as a step with a transaction of its own."""
+        return self._aside(lambda other: other.find_schema(), True)
+
+    def _aside(self, function: Callable[[Transaction], Any], waits_for_locks: bool) -> Work:
         other = self.another()
         other.schema = self.schema
 
-        def run() -> Rows:
+        def run() -> Any:
             try:
                 other.begin()
                 if other.dialect == "postgresql" and not other.is_inner:
@@ -120,13 +145,28 @@ class Transaction(ABC):
                     other.execute("SET LOCAL synchronous_commit = off")
                     if not waits_for_locks:
                         other.execute("SET LOCAL lock_timeout = 1")
-                rows = other.execute(statement, **values)
+                result = function(other)
                 other.commit()
-                return rows
+                return result
             finally:
                 other.rollback()
 
         return other.step(run)
+
+
+class CallersTransaction(Transaction):
+    """A transaction that the application begins and ends."""
+
+    @abstractmethod
+    def join(self) -> None:
+        """Raises `RuntimeError` if a statement would commit by itself."""
+
+    @abstractmethod
+    def wake_at_commit(self, wake: Wake) -> None: ...
+
+    @abstractmethod
+    def send_at_commit(self, send: Callable[[Transaction], None]) -> None:
+        """For tests: the function runs before the commit returns, with a transaction that blocks and sees the events."""
 
 
 def state_of(error: BaseException | None) -> str:

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 
 from ..._log import log
 from .._commits import note_commit
+from .hooks import session_committed
 
 # The others wait with `after_commit`, because they often clear what it needs.
 _EVENTS = ("after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end")
@@ -109,7 +110,8 @@ class Listeners:
             put(new)
 
     def _fire(self, collection: Any, *arguments: Any) -> None:
-        if collection.name == "after_commit" and any(one is not note_commit for one in collection) and self._is_commit_held():
+        has_listeners = any(one not in (note_commit, session_committed) for one in collection)
+        if collection.name == "after_commit" and has_listeners and self._is_commit_held():
             notes = self._notes()
             if self._has_dropped_notes or not _has_all(notes, self._committed):
                 self._fail(RuntimeError(_ADVICE))

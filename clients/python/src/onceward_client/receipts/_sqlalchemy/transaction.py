@@ -28,15 +28,18 @@ from .connection import Bind, RealTransaction, binds_of
 _waiting, _connected = ThreadPoolExecutor(32, "onceward"), ThreadPoolExecutor(10_000, "onceward")
 
 
-class _OwnTransaction(Transaction):
+class OwnTransaction(Transaction):
     """A transaction beside those of the session."""
+
+    #: Whether its connection is closed afterwards, instead of going back to the pool.
+    _detaches = False
 
     def __init__(self, session: Any, is_async: bool, binds: list[Bind] | None = None) -> None:
         self._given, self._is_async = session, is_async
         self._session: Session = getattr(session, "sync_session", session)
         self._run_sync = getattr(session, "run_sync", None)
         if self._run_sync and not is_async:
-            raise TypeError("an AsyncSession needs an AsyncOnceward")
+            raise TypeError(f"an {type(session).__name__} needs an AsyncOnceward")
         self._binds = binds or _databases_of(self._session)
         super().__init__(self._binds[0].dialect.name)
         self._own: RealTransaction | None = None
@@ -61,21 +64,37 @@ class _OwnTransaction(Transaction):
     def _bind(self) -> Bind:
         """Of several databases, the first that has the table."""
         while len(self._binds) > 1:
-            with closing(RealTransaction(self._binds[0])) as real:
+            with closing(self._connect(self._binds[0])) as real:
                 real.begin({})
                 has_table = real.run(_table.DIALECTS[real.bind.dialect.name]["tables"])
             self._binds[:] = self._binds[:1] if has_table else self._binds[1:]
         self.dialect = self._binds[0].dialect.name
         return self._binds[0]
 
+    def _connect(self, bind: Bind) -> RealTransaction:
+        real = RealTransaction(bind)
+        if self._detaches:
+            real.connection.detach()
+        return real
+
     def begin(self) -> None:
-        self._own = RealTransaction(self._bind())
+        self._own = self._connect(self._bind())
         self._own.begin({})
         self.is_inner = self._own.is_inner
 
     def run(self, statement: str, values: Mapping[str, Any]) -> Rows:
         assert self._own is not None
         return self._own.run(self._qualified(statement), values)
+
+    def find_schema(self) -> str | None:
+        assert self._own is not None
+        return self._find_schema(self._own.connection) if self.dialect == "postgresql" else super().find_schema()
+
+    def _find_schema(self, connection: Connection) -> str | None:
+        translated = (connection.get_execution_options().get("schema_translate_map") or {}).values()
+        schemas = [name for name in (*translated, connection.dialect.default_schema_name, "public") if name]
+        found = self.execute(_table.FIND, schemas=schemas) or self.execute("{tables}")
+        return found[0][0] if len(found) == 1 else None
 
     def _qualified(self, statement: str) -> str:
         return _table.in_schema(statement, self.schema.replace(":", r"\:"))
@@ -89,9 +108,11 @@ class _OwnTransaction(Transaction):
             self._own.close()
 
     def another(self) -> Transaction:
-        return _OwnTransaction(self._given, self._is_async, self._binds)
+        other = OwnTransaction(self._given, self._is_async, self._binds)
+        other._detaches = self._detaches
+        return other
 
-    def for_sweeper(self) -> tuple[Hashable, Transaction] | None:
+    def for_sweeper(self, is_async: bool, is_early: bool) -> tuple[Hashable, Transaction] | None:
         engines: list[Any] = [bind.engine for bind in self._binds]
         # Other pools share one connection. And a test rolls back the transaction that it has around the receipt.
         if self.is_inner or not all(isinstance(engine.pool, QueuePool | NullPool) for engine in engines):
@@ -99,13 +120,15 @@ class _OwnTransaction(Transaction):
         # An application may make an engine for each request, and one with a `creator` has no address.
         names = tuple(engine.url if engine.url.database else engine.pool for engine in engines)
         if not self._run_sync:
-            return names, _OwnTransaction(Session(), self._is_async, engines)
+            own = OwnTransaction(Session(), is_async, engines)
+            own._detaches = is_early
+            return names, own
         from sqlalchemy.ext.asyncio import AsyncSession
 
-        return names, _OwnTransaction(AsyncSession(), self._is_async, engines)
+        return names, OwnTransaction(AsyncSession(), is_async, engines)
 
 
-class SessionTransaction(_OwnTransaction):
+class SessionTransaction(OwnTransaction):
     _binding: Binding
     _row: Mapping[str, Any]
     _is_open = False
@@ -123,11 +146,7 @@ class SessionTransaction(_OwnTransaction):
         self._binding.begin(self._bind(), self)
         self.is_inner = self._binding.home.real.is_inner
         if self.dialect == "postgresql":
-            connection = self._binding.home.real.connection
-            translated = (connection.get_execution_options().get("schema_translate_map") or {}).values()
-            schemas = [name for name in (*translated, connection.dialect.default_schema_name, "public") if name]
-            found = self.execute(_table.FIND, schemas=schemas) or self.execute("{tables}")
-            self.schema = found[0][0] if len(found) == 1 else ""
+            self.schema = self._find_schema(self._binding.home.real.connection) or ""
 
     def run(self, statement: str, values: Mapping[str, Any]) -> Rows:
         with self._binding.home.ours():
