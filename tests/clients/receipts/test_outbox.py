@@ -336,8 +336,9 @@ def test_the_option_database_sends_what_a_process_has_left(database, first_sweep
             Onceward(["127.0.0.1:{free_port()}"], deadline=0.2).publish(account, "paid", dict(n=1), transaction=connection)
         {end}
     """
-    status = subprocess.run(python(database, code, account), timeout=200).returncode
-    assert (status, database.rows(UNSENT)) == (-signal.SIGKILL if end else 0, [("onceward:events", account)])
+    ended = subprocess.run(python(database, code, account), timeout=200, stderr=subprocess.PIPE, text=True)
+    assert (ended.returncode, database.rows(UNSENT)) == (-signal.SIGKILL if end else 0, [("onceward:events", account)])
+    assert ("they stay in the database" in ended.stderr) == (not end)
     with Onceward(NODES, database=engine_of(database, connect_args={"application_name": account})):
         assert_sent(database, account, [1])
         # A server may yet fork, and its workers must not inherit a connection.

@@ -126,8 +126,13 @@ class Sweeper:
         try:
             while self._has_events() and monotonic() < end:
                 yield Pause(COMMIT_POLL)
+            self._warn_of_events()
         finally:
             self.stop()
+
+    def _warn_of_events(self) -> None:
+        if self._has_events():
+            log.warning("the client ends before its events are sent: they stay in the database, for the next sweep")
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -145,6 +150,7 @@ class Sweeper:
                 self._is_finishing = True
                 with suppress(asyncio.TimeoutError):
                     yield Work(lambda: asyncio.wait_for(nodes.run(self._work(self._has_events)), nodes.deadline))
+                self._warn_of_events()
             yield from self._rest(math.inf)
             raise
         yield from self._rest(math.inf)
