@@ -18,6 +18,7 @@ from kit import HERE, App, Process, free_port, http, messages, name, onceward, r
 from onceward_client import AsyncOnceward, Refused, asgi, wsgi
 
 CSRF = "a" * 32
+PAID = {"type": "payment.created", "id": 1}
 USERS = "from django.contrib.auth.models import User; [User.objects.create_user(it, password='right') for it in {}]"
 
 
@@ -241,11 +242,12 @@ def test_a_payment_in_express(postgres, setup, capfd):
             const init = {{ method: "POST", headers: {{ "content-type": "application/json", [name]: "k" }}, body: '{{"amount": 4}}' }};
             console.log((await fetch(`http://127.0.0.1:${{server.address().port}}/payments`, init)).status);
           }}
+          await onceward.close();
           process.exit();
         }});"""  # noqa: E501
     said = subprocess.check_output(["node", "--input-type=module", "--eval", code], **database.options("express"))
     has_two_layers = "README" in setup
-    expected = (b"500\n500\n400\n", [], []) if has_two_layers else (b"201\n201\n400\n", [(4,)], [{"id": 1}])
+    expected = (b"500\n500\n400\n", [], []) if has_two_layers else (b"201\n201\n400\n", [(4,)], [PAID])
     assert (said, database.rows("SELECT amount FROM payments"), messages(user)) == expected
     assert ("give the outer layer a when" in capfd.readouterr().err) == has_two_layers
 
