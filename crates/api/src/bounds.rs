@@ -34,3 +34,5 @@ const MESSAGE_OVERHEAD_BYTES_MAX: usize = 14 * 1024;
 /// The maximum body size of a call that publishes a message: the largest payload, plus an application to create along
 /// with it.
 pub const MESSAGE_BODY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 64 * 1024;
+/// The maximum body size of a call that publishes many messages.
+pub const MESSAGE_BATCH_BODY_BYTES_MAX: usize = (2 << 20) + (512 << 10);

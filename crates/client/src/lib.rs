@@ -183,8 +183,8 @@ impl Onceward {
         self.publish_message(app, event_type, event_id, payload).await.map(drop)
     }
 
-    /// Sends a message to the endpoints of an application, and returns its id. Publishing the same `event_id` again
-    /// sends nothing new.
+    /// Sends a message to the endpoints of an application, and returns its id. A missing application is created.
+    /// Publishing the same `event_id` again sends nothing new.
     pub async fn publish_message(
         &self,
         app: &str,
@@ -196,7 +196,9 @@ impl Onceward {
         struct Published {
             id: String,
         }
-        let body = json!({ "eventType": event_type, "eventId": event_id, "payload": payload });
+        let application = json!({ "name": app, "uid": app });
+        let body =
+            json!({ "eventType": event_type, "eventId": event_id, "payload": payload, "application": application });
         let path = format!("/api/v1/app/{}/msg", utf8_percent_encode(app, PATH_SEGMENT));
         let answer = self.call(&ApiCall::post(app, &path, &body)).await?;
         Ok(answer.expect(&[202])?.parse::<Published>()?.id)

@@ -71,6 +71,11 @@ impl<'w> Webhook<'w> {
         Webhook { renew_for, ..self }
     }
 
+    /// Returns the type of an event that Onceward has sent. The signature doesn't cover it.
+    pub fn event_type(self) -> Option<&'w str> {
+        self.headers.get("onceward-event-type")?.to_str().ok()
+    }
+
     fn verified_id<E>(self) -> Result<&'w str, WebhookError<E>> {
         let decode =
             |text: &str| BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok().filter(|it| !it.is_empty());

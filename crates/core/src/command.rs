@@ -423,6 +423,7 @@ impl Command {
         match self {
             Command::Webhook(command) => match &command.action {
                 WebhookAction::Publish(publish) => Some(publish.app.clone()),
+                WebhookAction::PublishBatch(batch) => Some(batch.app.clone()),
                 _ => None,
             },
             Command::Complete(CompleteCommand { account, publishing, .. })
@@ -441,6 +442,9 @@ impl Command {
         let fan_out = |messages: usize| messages * (ROWS_PER_MESSAGE + ROWS_PER_DELIVERY * endpoints);
         match self {
             Command::Webhook(command) if matches!(command.action, WebhookAction::Publish(_)) => fan_out(1),
+            Command::Webhook(command) if let WebhookAction::PublishBatch(batch) = &command.action => {
+                fan_out(batch.taken(endpoints))
+            }
             Command::Webhook(command) if matches!(command.action, WebhookAction::Receive(_)) => {
                 ROWS_PER_MESSAGE + ROWS_PER_DELIVERY + command.action.marker_row_count()
             }
@@ -528,13 +532,13 @@ impl Command {
                 }
                 Command::Extend(extend) => extend.account.as_str().len() + extend.key.as_str().len(),
                 Command::DeleteRecord(delete) => delete.account.as_str().len() + delete.key.as_str().len(),
-                Command::Webhook(command) => match command.action.message() {
-                    Some(message) => {
+                Command::Webhook(command) => match command.action.messages() {
+                    [] => codec::encode(self).len(),
+                    messages => {
                         let request = command.request.as_ref();
                         let request = request.map_or(0, |request| request.scope.len() + request.key.as_str().len());
-                        PUBLISH_BYTES + size_of_message(message) + request
+                        PUBLISH_BYTES + messages.iter().map(size_of_message).sum::<usize>() + request
                     }
-                    None => codec::encode(self).len(),
                 },
                 Command::RecordOutcomes(record) => {
                     record.outcomes.iter().map(|outcome| OUTCOME_BYTES + outcome.size_estimate()).sum()

@@ -18,7 +18,10 @@ pub struct Format(pub u16);
 
 /// A feature that a cluster at [`Format::FLOOR`] lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// One command publishes several messages.
+    MessageBatches,
+}
 
 impl Capability {
     /// Returns the first format that supports this capability.

@@ -96,7 +96,6 @@ pub(crate) enum AttemptResult {
 struct DeliveryRows {
     target: DeliveryTarget,
     delivery: PendingDelivery,
-    /// The message's event. It is loaded only if the endpoint has a template, a preset or a second signature.
     event: Option<MessageMetadata>,
     /// See [`InboxEvent::predates_successors`].
     predates_successors: bool,
@@ -280,7 +279,7 @@ impl DispatchContext {
     async fn send(&self, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
         let StartedDelivery { endpoint, item, .. } = started;
         let PreparedAttempt { found, outgoing, now, renewal, started_wall_ms } = prepared;
-        let DeliveryRows { target, delivery, predates_successors, .. } = found;
+        let DeliveryRows { target, delivery, event, predates_successors } = found;
         let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
@@ -293,6 +292,7 @@ impl DispatchContext {
                     app: endpoint.app,
                     url: &decrypted.url,
                     message_id: &message_id,
+                    event_type: event.as_ref().map(|event| event.event_type.as_str()),
                     timestamp_s,
                     signature: &signature,
                     sequence: delivery.sequence,
@@ -420,10 +420,7 @@ fn read_delivery_rows(
             return Ok(None);
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
-        let event = match target.options.has_custom_body() || target.options.second_signature.is_some() {
-            true => webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?,
-            false => None,
-        };
+        let event = webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?;
         let predates_successors = QualifiedInboxName::from_url(&target.url).is_some()
             && onceward_core::replay::predates_successors(rows, delivery.endpoint.app, delivery.item.message)?;
         Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, predates_successors }))

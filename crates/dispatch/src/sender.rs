@@ -48,6 +48,7 @@ const FORM: HeaderValue = HeaderValue::from_static("application/x-www-form-urlen
 const DIRECTIVE: HeaderName = HeaderName::from_static("webhook-delivery");
 /// The header in which Discord gives the wait after a 429 in seconds. Its `Retry-After` may be in milliseconds.
 const RESET_AFTER: &str = "x-ratelimit-reset-after";
+const EVENT_TYPE: HeaderName = HeaderName::from_static("onceward-event-type");
 const SEQUENCE: HeaderName = HeaderName::from_static("onceward-sequence");
 const SKIPPED: HeaderName = HeaderName::from_static("onceward-sequence-skipped");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -71,6 +72,7 @@ pub struct WebhookRequest<'p> {
     pub app: AppId,
     pub url: &'p str,
     pub message_id: &'p str,
+    pub event_type: Option<&'p str>,
     /// The wall-clock time of this attempt, in Unix seconds.
     pub timestamp_s: u64,
     pub signature: &'p str,
@@ -416,7 +418,7 @@ fn token_headers(url: &Url, request: &TokenRequest<'_>) -> Result<HeaderMap, Att
 }
 
 fn headers(url: &Url, post: &WebhookRequest<'_>, names: &[SignatureHeaderNames]) -> Result<HeaderMap, AttemptFailure> {
-    let mut headers = HeaderMap::with_capacity(5 + 3 * names.len() + post.headers.len());
+    let mut headers = HeaderMap::with_capacity(6 + 3 * names.len() + post.headers.len());
     headers.insert(HOST, header_value(&url[Position::BeforeHost..Position::AfterPort])?);
     headers.insert(CONTENT_TYPE, JSON);
     headers.insert(USER_AGENT, AGENT);
@@ -429,6 +431,9 @@ fn headers(url: &Url, post: &WebhookRequest<'_>, names: &[SignatureHeaderNames])
         headers.insert(id, message_id.clone());
         headers.insert(timestamp, timestamp_s.clone());
         headers.insert(signed, signature.clone());
+    }
+    if let Some(event_type) = post.event_type {
+        headers.insert(EVENT_TYPE, header_value(event_type)?);
     }
     if let Some(sequence) = post.sequence {
         headers.insert(SEQUENCE, HeaderValue::from(sequence));

@@ -30,7 +30,7 @@ pub fn trim_trailing_slash(uri: &mut Uri) {
 }
 
 /// The unsupported parts of Svix's API: a path prefix, in which `*` matches any segment, and the feature's name.
-const UNSUPPORTED: [(&str, &str); 22] = [
+const UNSUPPORTED: [(&str, &str); 21] = [
     ("/api/v1/app/*/autoconfig", "autoconfig"),
     ("/api/v1/app/*/destination", "destinations"),
     ("/api/v1/app/*/endpoint/*/attempt-stats", "attempt-stats"),
@@ -39,7 +39,6 @@ const UNSUPPORTED: [(&str, &str); 22] = [
     ("/api/v1/app/*/endpoint/*/transformation", "transformations"),
     ("/api/v1/app/*/integration", "integrations"),
     ("/api/v1/app/*/mcp-events", "MCP events"),
-    ("/api/v1/app/*/msg/batch", "batches of messages"),
     ("/api/v1/app/*/msg/bulk-expunge", "bulk-expunge"),
     ("/api/v1/app/*/msg/expunge-all-contents", "expunge-all-contents"),
     ("/api/v1/app/*/msg/precheck/active", "precheck"),

@@ -16,6 +16,7 @@ pub mod headers;
 mod health;
 mod job;
 pub mod message;
+mod message_batch;
 mod openapi_types;
 mod poller;
 pub mod portal_access;

@@ -96,10 +96,11 @@ fn to_signed_message_out(
 ) -> PolledMessageOut {
     let PolledMessage { number, message } = found;
     let id = message.id.to_string();
+    let event_type = ("onceward-event-type".to_owned(), message.event_type.as_str().to_owned());
     let message = message::to_message_out(message, true);
     let body = message.payload_text().to_owned();
     let signature = sign(keys, &id, timestamp_s, body.as_bytes());
-    let mut headers = BTreeMap::from([("onceward-sequence".to_owned(), number.to_string())]);
+    let mut headers = BTreeMap::from([("onceward-sequence".to_owned(), number.to_string()), event_type]);
     for prefix in &services.webhooks.header_prefixes.0 {
         headers.insert(format!("{prefix}-id"), id.clone());
         headers.insert(format!("{prefix}-timestamp"), timestamp_s.to_string());

@@ -21,9 +21,9 @@ use utoipa::{
 
 use super::{
     app, attempt, delivery, endpoint, endpoint_message, event_type, event_type_import, headers, health, job, message,
-    poller, portal_access, secret,
+    message_batch, poller, portal_access, secret,
 };
-use crate::bounds::MESSAGE_BODY_BYTES_MAX;
+use crate::bounds::{MESSAGE_BATCH_BODY_BYTES_MAX, MESSAGE_BODY_BYTES_MAX};
 
 /// The paths of the operational endpoints of the cluster.
 const OPERATIONAL_ENDPOINTS: [&str; 5] = [
@@ -51,6 +51,8 @@ pub(crate) fn routes(state: &Services) -> Routes {
 
         message::list_messages => Customer(Publish), Unaudited;
         message::create_message => Publish, Unaudited, MESSAGE_BODY_BYTES_MAX;
+        message_batch::create_message_batch => Publish, Unaudited, MESSAGE_BATCH_BODY_BYTES_MAX;
+        message_batch::publish_messages => Publish, Unaudited, MESSAGE_BATCH_BODY_BYTES_MAX;
         message::get_message => Customer(Publish), Unaudited;
         message::expunge_message => Webhooks, Change(AuditSection::Services);
         delivery::list_deliveries => Customer(Publish), Unaudited;

@@ -59,6 +59,11 @@ pub const COMPLETION_MESSAGES_MAX: usize = 16;
 pub const COMPLETION_PAYLOAD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 /// The maximum number of deliveries that one completion may create, because they are all written by one log entry.
 pub const COMPLETION_DELIVERIES_MAX: usize = 4_000;
+/// The maximum number of messages in a command that publishes a batch. Their payloads have at most `PAYLOAD_BYTES_MAX`
+/// in all.
+pub const BATCH_MESSAGES_MAX: usize = 100;
+/// Such a command publishes only as many messages as can create this many deliveries, but at least one.
+pub const BATCH_DELIVERIES_MAX: usize = 300;
 
 /// The maximum body size of an incoming webhook. Meta sends up to 3 MB, and a log entry may have 4 MiB.
 pub const RECEIVED_BYTES_MAX: usize = 3 << 20;

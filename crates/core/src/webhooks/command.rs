@@ -20,6 +20,7 @@ use super::{
         },
         options::OptionsRefusal,
     },
+    messages::batch::{BatchOutcome, PublishBatch},
     messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
     receiving::{inbox, receive::ReceiveEvent},
     rows::StoredReplyRow,
@@ -30,7 +31,7 @@ use crate::{
     codec::is_default,
     codec::keys,
     early_exit::EarlyExit,
-    format::Format,
+    format::{Capability, Format},
     id::{CreationContext, Nonce, PortalTokenId},
     names::{AppRef, Name},
     operation::answers,
@@ -96,6 +97,7 @@ pub enum WebhookAction {
     /// Changes the catalogue of event types, which is on the system shard.
     EventType(EventTypeChange),
     Receive(ReceiveEvent),
+    PublishBatch(PublishBatch),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +129,8 @@ pub enum WebhookReply {
     /// The action succeeded and has no result, such as a deletion, a secret rotation, a skip or a resend.
     Done,
     Refused(WebhookRefusal),
+    /// The outcomes of the first messages of a batch.
+    PublishedBatch(Vec<BatchOutcome>),
 }
 
 answers! {
@@ -135,6 +139,7 @@ answers! {
     (EndpointView, bool) { WebhookReply::Endpoint { endpoint, created } => (endpoint, created) }
     (EventTypeView, bool) { WebhookReply::EventType { event_type, created } => (event_type, created) }
     (MessageView, bool) { WebhookReply::Published { message, repeated } => (message, repeated) }
+    Vec<BatchOutcome> { WebhookReply::PublishedBatch(outcomes) => outcomes }
     JobView { WebhookReply::Job(job) => job }
     PortalTokenId { WebhookReply::PortalToken(token) => token }
     u64 { WebhookReply::Consumer { number } => number }
@@ -223,6 +228,7 @@ impl WebhookCommand {
             | WebhookAction::Skip(SkipDelivery { app, .. })
             | WebhookAction::SetConsumerPosition(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
+            | WebhookAction::PublishBatch(PublishBatch { app, .. })
             | WebhookAction::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
             _ => None,
         };
@@ -243,6 +249,7 @@ impl WebhookCommand {
             WebhookAction::SetHeaders(set) => set.apply(tx, creation),
             WebhookAction::RotateSecret(rotate) => rotate.apply(tx, creation),
             WebhookAction::Publish(publish) => publish.apply(tx, creation),
+            WebhookAction::PublishBatch(batch) => batch.apply(tx, creation),
             WebhookAction::ExpungeMessage(expunge) => expunge.apply(tx),
             WebhookAction::ExpungeAttempt(expunge) => expunge.apply(tx),
             WebhookAction::Resend(resend) => resend.apply(tx, creation),
@@ -280,6 +287,7 @@ impl WebhookAction {
             | WebhookAction::DeleteEndpoint(DeleteEndpoint { app, .. })
             | WebhookAction::SetHeaders(SetHeaders { app, .. })
             | WebhookAction::RotateSecret(RotateSecret { app, .. })
+            | WebhookAction::PublishBatch(PublishBatch { app, .. })
             | WebhookAction::Publish(Publish { app, .. })
             | WebhookAction::ExpungeMessage(ExpungeMessage { app, .. })
             | WebhookAction::ExpungeAttempt(ExpungeAttempt { app, .. })
@@ -294,6 +302,7 @@ impl WebhookAction {
     /// The format that the cluster must have before the action is sent.
     pub fn required_format(&self) -> Format {
         let uid = match self {
+            WebhookAction::PublishBatch(_) => return Capability::MessageBatches.format(),
             _ if self.names_type_group() => return PastCapability::EventTypeGroups.format(),
             WebhookAction::StartJob(StartJob { which: JobSelection::Chosen { .. }, .. }) => {
                 return PastCapability::ChosenMessages.format();
@@ -370,20 +379,24 @@ impl WebhookAction {
         }
     }
 
-    /// Returns the message that the action stores, if any.
-    pub fn message(&self) -> Option<&NewMessage> {
+    /// Returns the messages that the action stores.
+    pub fn messages(&self) -> &[NewMessage] {
         match self {
             WebhookAction::Publish(Publish { message, .. }) | WebhookAction::Receive(ReceiveEvent { message, .. }) => {
-                Some(message)
+                std::slice::from_ref(message)
             }
-            _ => None,
+            WebhookAction::PublishBatch(batch) => &batch.messages,
+            _ => &[],
         }
     }
 
-    /// Compresses the payload of the action's message if it is large.
+    /// Compresses the payloads of the action's messages if they are large.
     pub fn compress(&mut self) {
         match self {
             WebhookAction::Publish(Publish { message, .. }) => message.compress(message.event_id.is_some()),
+            WebhookAction::PublishBatch(batch) => {
+                batch.messages.iter_mut().for_each(|message| message.compress(message.event_id.is_some()));
+            }
             WebhookAction::Receive(ReceiveEvent { message, .. }) => message.compress(false),
             _ => {}
         }

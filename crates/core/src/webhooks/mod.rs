@@ -112,6 +112,7 @@ pub use endpoints::reencrypt::{Reencrypt, SecretsPage, list_secrets};
 pub use endpoints::secret::{Secret, SecretKind, SecretLengthError};
 pub use endpoints::secret_path::mask_secret_path;
 pub use endpoints::template::Template;
+pub use messages::batch::{BatchOutcome, PublishBatch};
 pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;
 pub(crate) use messages::message::EventIdMatch;

@@ -65,6 +65,9 @@ pub struct MessageBody {
     /// idempotency key. A `rateLimit` or `metadata` in it needs the permission `webhooks`.
     #[schema(value_type = AppBody, required = false)]
     pub application: Field<Object<AppBody>>,
+    /// Only in `/v1/messages`, where it is required: the account that gets the message, or the id of its application.
+    #[schema(value_type = String, required = false, max_length = 255)]
+    pub account: Field<String>,
     /// Not supported: a message with this field is refused, because delivering it too early would be worse.
     #[schema(value_type = String, required = false, rename = "deliverAt")]
     deliver_at: Field<String>,
@@ -84,6 +87,7 @@ object!(MessageBody {
     payload_retention_period: "payloadRetentionPeriod",
     payload_retention_hours: "payloadRetentionHours",
     application,
+    account,
     deliver_at: "deliverAt",
     transformations_params: "transformationsParams",
 });
@@ -94,6 +98,9 @@ pub fn parse_message(validator: &mut Validator, body: MessageBody, at: &str, ret
     let path = |name: &str| format!("{at}{name}");
     if non_null_field(body.deliver_at).is_some() {
         validator.reject(path("deliverAt"), "is not supported by this version");
+    }
+    if non_null_field(body.account).is_some() {
+        validator.reject(path("account"), "is only allowed in /v1/messages");
     }
     let event_type = fields::parse_name(validator, body.event_type, &path("eventType"));
     let payload = match non_null_field(body.transformations_params) {

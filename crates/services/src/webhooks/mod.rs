@@ -5,6 +5,7 @@
 //! operational endpoint, to the cluster.
 
 pub mod app;
+pub mod batch;
 pub mod confidential;
 mod credentials;
 pub mod endpoint;

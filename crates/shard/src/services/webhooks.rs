@@ -164,7 +164,7 @@ impl WebhookService {
         action.compress();
         let request = request.or_else(|| self.generate_request_key(&action));
         let shard = self.shard_of(&action, request.as_ref())?;
-        let by_event_id = action.message().is_some_and(|message| message.event_id.is_some());
+        let by_event_id = !action.messages().is_empty() && action.messages().iter().all(|it| it.event_id.is_some());
         let is_idempotent = request.is_some() || by_event_id;
         let wall_ms = self.context.clock.wall_ms();
         let command = WebhookCommand {
@@ -181,7 +181,7 @@ impl WebhookService {
     /// could delete what was created in between, and a duplicate update could undo another one. Messages get no key,
     /// because each key costs a row.
     fn generate_request_key(&self, action: &WebhookAction) -> Option<RequestIdempotencyKey> {
-        if action.message().is_some() {
+        if !action.messages().is_empty() {
             return None;
         }
         let generated = format!("{:032x}", self.context.entropy.nonce());

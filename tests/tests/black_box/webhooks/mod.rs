@@ -3,6 +3,7 @@
 
 mod accounts;
 mod bad_input;
+mod batches;
 mod completions;
 mod confidential;
 mod credentials;

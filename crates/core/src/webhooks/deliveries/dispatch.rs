@@ -237,7 +237,7 @@ pub fn pending_delivery(
     }))
 }
 
-/// Returns the metadata of a message that a template, a preset or a second signature can refer to.
+/// Returns the metadata of a message, for a delivery's headers and for a template, a preset or a second signature.
 pub fn read_message_metadata(
     rows: &dyn ReadRows,
     app: AppId,

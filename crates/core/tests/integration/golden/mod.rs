@@ -15,6 +15,7 @@ mod histories;
 mod inboxes;
 mod ledger;
 mod logins;
+mod message_batches;
 mod payloads;
 mod plans;
 mod postponements;

@@ -171,6 +171,8 @@ fn action() -> impl Strategy<Value = WebhookAction> {
         }),
         5 => (any_app(), any_new_message(), number())
             .prop_map(|(app, message, retention_us)| WebhookAction::Publish(Publish { app, message, retention_us, only: None })),
+        2 => (any_app(), prop::collection::vec(any_new_message(), 0..4), number())
+            .prop_map(|(app, messages, retention_us)| WebhookAction::PublishBatch(PublishBatch { app, messages, retention_us })),
         2 => (at(), any_message(), any::<bool>()).prop_map(|((app, endpoint), message, skips)| match skips {
             true => WebhookAction::Skip(SkipDelivery { app, message, endpoint }),
             false => WebhookAction::Resend(Resend { app, message, endpoint }),
