@@ -20,7 +20,10 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody},
-    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header::HOST},
+    http::{
+        HeaderMap, HeaderValue, Method, Request, StatusCode, Uri,
+        header::{CONNECTION, HOST},
+    },
 };
 use connections::{UpstreamConnection, UpstreamOrigin, UpstreamResponse};
 use futures::future::BoxFuture;
@@ -157,8 +160,9 @@ impl UpstreamClient {
     pub async fn call(
         &self,
         target: &UpstreamTarget,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<UpstreamResponse, UpstreamError> {
+        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         self.send_with_failover(target, request, false).await
     }
 
@@ -172,6 +176,7 @@ impl UpstreamClient {
         let (progress, body) = UploadProgress::watch(body);
         let mut request = Request::from_parts(head, body);
         let _span = start_client_span(&mut request);
+        let is_single_use = !reuses;
         let has_host = request.headers().contains_key(HOST);
         for known in &target.servers {
             if !has_host {
@@ -184,7 +189,7 @@ impl UpstreamClient {
                 is_new = idle.is_none();
                 let mut connection = match idle {
                     Some(idle) => idle,
-                    None => match Box::pin(self.connect(&known.server, target.connect_timeout)).await {
+                    None => match Box::pin(self.connect(&known.server, target.connect_timeout, is_single_use)).await {
                         Ok(connection) => connection,
                         Err(error) => {
                             known.mark_unreachable(&*error);
@@ -237,6 +242,7 @@ impl UpstreamClient {
         &self,
         server: &UpstreamOrigin,
         limit: Duration,
+        is_single_use: bool,
     ) -> Result<UpstreamConnection, Box<dyn Error + Send + Sync>> {
         let mut tcp = HttpConnector::new_with_resolver(FilteringResolver(GaiResolver::new()));
         tcp.enforce_http(false);
@@ -247,6 +253,13 @@ impl UpstreamClient {
         tcp.set_keepalive(Some(UPSTREAM_KEEPALIVE));
         let address =
             Uri::builder().scheme(server.0.clone()).authority(server.1.clone()).path_and_query("/").build()?;
+        let tcp = tcp.map_response(move |stream| {
+            // A port stays taken for a minute after an orderly close, so 500 calls a second would use up all of them.
+            if is_single_use {
+                let _ = stream.inner().set_zero_linger();
+            }
+            stream
+        });
         let connecting = HttpsConnector::from((tcp, self.tls.clone())).oneshot(address);
         let stream = timeout(limit, connecting).await.map_err(|_| timeout_error(limit))??;
         Ok(UpstreamConnection::handshake(stream).await?)

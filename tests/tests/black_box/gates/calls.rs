@@ -246,6 +246,28 @@ async fn idempotent_request_is_refused_before_the_upstream_call_if_the_buffer_is
 }
 
 #[tokio::test]
+async fn keyed_calls_leave_no_port_taken_and_under_takeover_share_a_connection() {
+    let (cluster, api) = (cluster().nodes(1).start().await, Receiver::start().await);
+    let route = |rule| json!({"path": format!("/{rule}"), "idempotency": {"on_lease_expiry": rule}});
+    put_gate(&cluster, &api, json!([route("hold"), route("takeover")])).await;
+    let port: u16 = api.url("").rsplit(':').next().unwrap().parse().unwrap();
+    // The sockets in any state, also TIME_WAIT, whose peer is the upstream.
+    let taken_ports = || {
+        let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        let peers = sockets.lines().filter_map(|line| line.split_whitespace().nth(2));
+        peers.filter(|peer| peer.ends_with(&format!(":{port:04X}"))).count()
+    };
+    for path in ["/hold", "/takeover"] {
+        for number in 0..100 {
+            post(&cluster.gates()[0], path, &format!("{path}{number}"), "1").await.unwrap().expect_status(200);
+        }
+        assert!(taken_ports() < 50, "{path}: {}", taken_ports());
+        let closes = api.deliveries(path).iter().filter(|call| call.headers.contains_key("connection")).count();
+        assert_eq!(closes, if path == "/hold" { 100 } else { 0 });
+    }
+}
+
+#[tokio::test]
 async fn keys_that_were_begun_without_a_majority_need_no_person_after_their_lease() {
     let (mut cluster, api) = (cluster().data_shards(1).start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
