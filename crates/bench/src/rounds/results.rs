@@ -97,7 +97,7 @@ impl Sample {
     }
 }
 
-pub fn median<T>(samples: &[T], figure: fn(&T) -> f64) -> f64 {
+pub fn median<T>(samples: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     let mut values: Vec<f64> = samples.iter().map(figure).collect();
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;

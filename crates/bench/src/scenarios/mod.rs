@@ -11,6 +11,7 @@ mod growth;
 mod month_end;
 mod moves;
 mod neighbours;
+mod payments;
 mod plans;
 mod publishing;
 mod receipts;
@@ -45,6 +46,9 @@ pub enum Scenario {
     Failover,
     /// Delays the syncs of one node: what new idempotency keys feel of it in the first --seconds, and after that
     SlowDisk,
+    /// Payments in Express that are limited, keyed, written to PostgreSQL and announced by a webhook: with Onceward, and
+    /// with Redis, a table of keys and an outbox
+    Payments,
     /// Pays in Express on PostgreSQL: with a receipt, and with a plain table of keys
     Receipts,
     /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
@@ -98,6 +102,7 @@ impl Scenario {
             Scenario::Buckets => cluster::run_buckets(&target().await?, options).await,
             Scenario::Failover => cluster::run_failover(&mut target().await?, options, connections).await,
             Scenario::SlowDisk => slow_disk::slow_disk(options).await?,
+            Scenario::Payments => payments::payments(options, connections).await?,
             Scenario::Receipts => receipts::receipts(options, connections).await?,
             Scenario::Records => records::records(&target().await?, options).await,
             Scenario::Sustained => sustained::sustained(options, connections).await?,

@@ -1,10 +1,14 @@
-//! Minimal webhook receivers. One records when the first byte of each delivery arrives, and responds with 200. The
-//! other accepts connections and never responds.
+//! Minimal webhook receivers. One records when the first byte of each delivery arrives, and responds with 200. One
+//! only counts deliveries. The third accepts connections and never responds.
 
 use std::{
     cell::{Cell, RefCell},
     io,
     rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Instant,
 };
 
@@ -137,8 +141,30 @@ pub async fn listen(tracker: Rc<DeliveryTracker>) -> io::Result<String> {
             // An error means that the node has hung up.
             spawn_local({
                 let tracker = tracker.clone();
-                async move { drop(serve_connection(stream, &tracker).await) }
+                let record = move |request: &[u8], first_byte| {
+                    let (copy, number) = endpoint_and_message_numbers(request)?;
+                    tracker.record_delivery(number, copy, first_byte);
+                    Some(())
+                };
+                async move { drop(serve_connection(stream, record).await) }
             });
+        }
+    });
+    Ok(url)
+}
+
+/// Starts a receiver that counts the signed deliveries, and returns its URL.
+pub async fn listen_counting(count: Arc<AtomicU64>) -> io::Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}/", listener.local_addr()?);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let count = count.clone();
+            tokio::spawn(serve_connection(stream, move |request, _| {
+                crate::connection::header(request, "webhook-signature")?;
+                count.fetch_add(1, Ordering::Relaxed);
+                Some(())
+            }));
         }
     });
     Ok(url)
@@ -159,7 +185,8 @@ pub async fn listen_unresponsive() -> io::Result<String> {
     Ok(url)
 }
 
-async fn serve_connection(mut stream: TcpStream, tracker: &DeliveryTracker) -> io::Result<()> {
+/// `record` gets each request and the time of its first byte, and returns `None` for one that is no delivery.
+async fn serve_connection(mut stream: TcpStream, record: impl Fn(&[u8], Instant) -> Option<()>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut buffer = Vec::with_capacity(4 << 10);
     loop {
@@ -175,9 +202,8 @@ async fn serve_connection(mut stream: TcpStream, tracker: &DeliveryTracker) -> i
             }
             first_byte.get_or_insert_with(Instant::now);
         };
-        let (copy, number) = endpoint_and_message_numbers(&buffer[..length])
-            .ok_or_else(|| io::Error::other("a delivery without a number"))?;
-        tracker.record_delivery(number, copy, first_byte.unwrap_or_else(Instant::now));
+        record(&buffer[..length], first_byte.unwrap_or_else(Instant::now))
+            .ok_or_else(|| io::Error::other("a request that is no delivery"))?;
         buffer.drain(..length);
         stream.write_all(OK_RESPONSE).await?;
     }

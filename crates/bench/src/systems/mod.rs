@@ -6,7 +6,7 @@ pub mod onceward;
 pub mod postgres;
 mod postgres_protocol;
 pub mod process;
-mod redis;
+pub mod redis;
 mod resp;
 pub mod running_system;
 mod throttlecrab;
