@@ -36,7 +36,8 @@ type IdempotencyOptions struct {
 	// Wait is how long a retry waits for the first request before it gets 409. The default is 5 s. If it is negative, a
 	// retry doesn't wait.
 	Wait time.Duration
-	// Lease is how long a key outlives a dead process. It is renewed for up to ten minutes. The default is 30 s.
+	// Lease is how long a key outlives a dead process. It is renewed for up to ten minutes. The default is 30 s, or with
+	// a Database 5 s, because a receipt keeps a second attempt out by itself.
 	Lease time.Duration
 	// OnLeaseExpiry is [Hold] by default.
 	OnLeaseExpiry OnLeaseExpiry
@@ -62,6 +63,9 @@ var headerName = regexp.MustCompile(`^[A-Za-z0-9-]+$`)
 func (o IdempotencyOptions) checked() (IdempotencyOptions, keyOptions) {
 	shared, err := newKeyOptions(o.Lease, o.TTL, o.OnLeaseExpiry, o.Database, o.Isolation)
 	require(err == nil, "%v", err)
+	if o.Lease == 0 && shared.database != nil {
+		shared.lease = 5 * time.Second
+	}
 	o.Lease, o.TTL, o.OnLeaseExpiry = shared.lease, shared.ttl, shared.onLeaseExpiry
 	o.KeyHeader, o.Wait, o.MaxBodyBytes = cmp.Or(o.KeyHeader, "Idempotency-Key"), cmp.Or(o.Wait, 5*time.Second), cmp.Or(o.MaxBodyBytes, 1<<20)
 	require(!o.Optional || !o.Required, "Optional and Required exclude each other")

@@ -180,6 +180,8 @@ export interface Options {
   proxies?: number | string | readonly string[];
   /** How long a call may take over all nodes. Default: 5000. */
   deadlineMs?: number;
+  /** The database of the transactions that `publish` is given. The client sends their committed events through it, and sweeps it from the start. */
+  database?: Database | Transact;
   /** Sends the calls. Default: `node:http` on Node.js, Bun and Deno, and the global `fetch` elsewhere. */
   fetch?: typeof fetch;
   /**
@@ -235,7 +237,7 @@ export type Sql = (parts: TemplateStringsArray, ...values: any[]) => PromiseLike
 export type Transact<Tx = any> = (work: (transaction: Tx, sql?: Sql) => Promise<void>) => PromiseLike<unknown>;
 
 export type ReceiptOptions = {
-  /** The attempt's `transaction` is committed together with a receipt. A request without a key gets 400. */
+  /** The attempt's `transaction` is committed together with a receipt. A request without a key gets 400, or with `required: false` a transaction without a receipt. */
   database?: Database | Transact;
 };
 
@@ -300,8 +302,11 @@ export class UnknownAddress extends OncewardError {
 export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
-  /** Closes the idle connections to the nodes, and stops sweeping and refunding checks with an unknown outcome. A later call opens a new connection. */
-  close(): void;
+  /**
+   * Sends the committed events, for at most `deadlineMs`. Then it closes the idle connections to the nodes, and stops sweeping and
+   * refunding checks with an unknown outcome. It never rejects, and a later call opens a new connection.
+   */
+  close(): Promise<void>;
   /**
    * Returns the key that a limit uses by default: the client's IP address or IPv6 /64, as `proxies` finds it. It takes a request of
    * Express or Fastify, a context of Hono, or a `Request`, and throws `UnknownAddress` if the address can't be told.
@@ -353,16 +358,21 @@ export class Onceward {
   onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options: OnceOptions<T> & { serializer: Serializer<T> }): Promise<Outcome<T>>;
   /** Like `once`, and tells whether the result is a replay. */
   onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<ReadBack<T>>>;
-  /** Publishes the events that receipts still have, and deletes expired receipts. A running process does so every minute; a serverless app needs a scheduled call. */
-  sweep(database: Database | Transact): Promise<Swept>;
+  /** Publishes the events that the table still has, and deletes expired receipts. A running process does so every minute; a serverless app needs a scheduled call. */
+  sweep(database?: Database | Transact): Promise<Swept>;
+  /** The age of the oldest event that the table still has, rounded to seconds. It is 0 without one. */
+  unsentAgeMs(database?: Database | Transact): Promise<number>;
   /**
    * Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns
    * whether it ran. `sender` keeps the ids of several senders apart. If the handler throws, the sender's retry runs it
-   * again.
+   * again. Only Onceward sends the event's `type`, and the signature doesn't cover it.
    */
-  handleWebhook(sender: string, webhook: Webhook, handler: (event: any) => unknown): Promise<boolean>;
-  /** Sends a message to the endpoints of an application, and returns its id. The same `eventId` is sent once. */
-  publish(app: Key, eventType: string, payload: unknown, eventId?: string): Promise<string>;
+  handleWebhook(sender: string, webhook: Webhook, handler: (event: any, about: { id: string; type: string | undefined }) => unknown): Promise<boolean>;
+  /**
+   * Sends a message to the endpoints of an application, which is created if it is missing, and returns the message's id. The
+   * same `eventId` is sent once. With a `transaction` of node-pg or an ORM, it is sent only if that commits, and this returns its `eventId`.
+   */
+  publish(app: Key, eventType: string, payload: unknown, options?: string | { eventId?: string; transaction?: object }): Promise<string>;
   /** Creates or replaces a policy. */
   putPolicy(name: string, policy: { rate?: string; burst?: number; [field: string]: unknown }): Promise<void>;
   /** Calls anything of the API. What changes something needs an identity in its body, because it may be repeated. */
@@ -439,7 +449,7 @@ export interface IdempotencyOptions<R> {
    * field that is left out. `body` is bytes: behind a parser, the JSON of its result. In Express and Fastify, it is a `Buffer`.
    */
   fingerprint?: (request: R, body: Uint8Array) => unknown;
-  /** How long the key stays held after this process dies. Default: 30000. */
+  /** How long the key stays held after this process dies. Default: 30000, or with `database` 5000. */
   leaseMs?: number;
   /** How long a response is kept. Default: a day. */
   ttlMs?: number;
@@ -453,14 +463,14 @@ export interface IdempotencyOptions<R> {
   maxBodyBytes?: number;
 }
 
-/** The attempt that holds the key of a request. */
+/** The attempt that holds the key of a request. With `database` and `required: false`, a request without a key has one too, which lacks `key` and `token`. */
 export interface Attempt<Tx = Transaction> {
   readonly account: string;
   readonly key: string;
   /** The fencing token. It is greater than those of all earlier attempts on this key. */
   readonly token: number;
-  /** Publishes an event to the account's endpoints, in the same step that stores a response below 500. It throws if a node would refuse the event's type, shape or size. */
-  publish(eventType: string, payload: unknown): void;
+  /** Publishes an event to the account's endpoints, in the same step that stores a response below 500. It throws if a node would refuse the event's type, shape or size. Another `account` needs `database`. */
+  publish(eventType: string, payload: unknown, options?: { account?: Key }): void;
   /** Says that the handler did nothing. Its response is not stored, and a retry runs it again. */
   release(): void;
   /** Says that a 4xx is the outcome, as for a declined card. It is then stored even if `frees` has its status, and with a receipt it is committed. */

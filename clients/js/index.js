@@ -4,6 +4,7 @@ import { addCredits, history } from "./src/billing.js";
 import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
 import { checkCall, decide, leaseCall } from "./src/limits.js";
+import { withApplication } from "./src/messages.js";
 import { asName, Call, Nodes, nodesOfClients, refusal, requestedWaitMs } from "./src/nodes.js";
 import { once } from "./src/once/once.js";
 import { handleWebhook } from "./src/once/webhooks.js";
@@ -11,8 +12,10 @@ import { withDefaults } from "./src/options.js";
 import { assign, usage } from "./src/plans.js";
 import { connectionOf } from "./src/proxies/connections.js";
 import { clientAddress } from "./src/proxies/proxies.js";
+import { publishIn, unsentAgeMs } from "./src/receipts/events.js";
+import { checkDatabase } from "./src/receipts/options.js";
 import { sweep } from "./src/receipts/sweep.js";
-import { stopSweeping } from "./src/receipts/sweeper.js";
+import { keepSwept, stopSweeping } from "./src/receipts/sweeper.js";
 import { checkOrRefund } from "./src/refunds.js";
 
 export { CompletionPending, OncewardError, RateLimited, Refused, ResultNotKept, Unavailable, UnknownAddress, Unverified } from "./src/errors.js";
@@ -63,10 +66,15 @@ export class Onceward {
   constructor(nodes, options = {}) {
     this.#nodes = new Nodes(nodes, options, new Leaders());
     nodesOfClients.set(this, this.#nodes);
+    if (options.database !== undefined) keepSwept({ nodes: this.#nodes, database: checkDatabase(options.database) });
   }
 
-  close() {
-    stopSweeping(this.#nodes);
+  async close() {
+    const sending = stopSweeping(this.#nodes);
+    if (sending.length > 0) {
+      const deadline = new Promise((resolve) => setTimeout(resolve, this.#nodes.deadlineMs).unref());
+      await Promise.race([Promise.all(sending), deadline]);
+    }
     this.#nodes.close();
   }
 
@@ -125,17 +133,28 @@ export class Onceward {
     return await once(this.#nodes, { account, key }, work, options);
   }
 
-  async sweep(database) {
-    return await sweep(this.#nodes, database);
+  async sweep(database = this.#nodes.database) {
+    return await sweep({ nodes: this.#nodes, database: checkDatabase(database) });
+  }
+
+  async unsentAgeMs(database = this.#nodes.database) {
+    return await unsentAgeMs({ nodes: this.#nodes, database: checkDatabase(database) });
   }
 
   async handleWebhook(sender, webhook, handler) {
     return await handleWebhook(this.#nodes, sender, webhook, handler);
   }
 
-  async publish(app, eventType, payload, eventId = crypto.randomUUID()) {
+  async publish(app, eventType, payload, options = {}) {
+    const given = typeof options === "object" && options !== null ? options : { eventId: options };
+    const { eventId, transaction } = withDefaults(given, { eventId: crypto.randomUUID(), transaction: undefined });
+    // A transaction that turns out to be undefined must not let the event leave by itself.
+    if ("transaction" in given) {
+      await publishIn(this.#nodes, transaction, { account: app, eventType, payload, eventId: asName(eventId) });
+      return asName(eventId);
+    }
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer = await this.#nodes.request(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
+    const answer = await this.#nodes.request(new Call("POST", path, withApplication({ eventType, eventId: asName(eventId), payload }, String(app)), app));
     if (answer.status !== 202) throw refusal(answer);
     return answer.json.id;
   }

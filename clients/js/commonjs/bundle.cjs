@@ -252,37 +252,6 @@ async function digest(parts) {
 }
 __name(digest, "digest");
 
-// src/messages.js
-var MESSAGES_MAX = 16;
-var PAYLOAD_BYTES_MAX = 1 << 20;
-var PAYLOAD_DEPTH_MAX = 128;
-var Outbox = class {
-  static {
-    __name(this, "Outbox");
-  }
-  /** @type {Message[]} */
-  messages = [];
-  #payloadBytes = 0;
-  /**
-   * Adds a message with a copy of the payload, or throws and adds nothing.
-   * @param {string} eventType
-   * @param {unknown} payload
-   */
-  add(eventType, payload) {
-    if (!(typeof eventType === "string" && /^[\w.-]{1,256}$/.test(eventType))) throw new TypeError("eventType must be 1 to 256 letters, digits, _, . and -");
-    const text = JSON.stringify(payload);
-    if (!text?.startsWith("{")) throw new TypeError("the payload must be a JSON object; put a list or another value into one");
-    const [copy, bytes2] = [JSON.parse(text), this.#payloadBytes + utf8(text).length];
-    if (bytes2 > PAYLOAD_BYTES_MAX) throw new RangeError(`the payloads of one response may have ${PAYLOAD_BYTES_MAX} bytes in all, not ${bytes2}`);
-    if (isDeeperThan(PAYLOAD_DEPTH_MAX, copy)) throw new RangeError(`the payload may be ${PAYLOAD_DEPTH_MAX} levels deep`);
-    if (this.messages.length === MESSAGES_MAX) throw new RangeError(`one response may publish ${MESSAGES_MAX} events`);
-    this.messages.push({ eventType, payload: copy });
-    this.#payloadBytes = bytes2;
-  }
-};
-var isDeeperThan = /* @__PURE__ */ __name((levels, value) => typeof value === "object" && value !== null && (levels === 0 || Object.values(value).some((item) => isDeeperThan(levels - 1, item))), "isDeeperThan");
-var withApplication = /* @__PURE__ */ __name((message, account) => ({ ...message, application: { name: account, uid: account } }), "withApplication");
-
 // src/runtime-node.js
 var import_node_async_hooks = require("node:async_hooks");
 var import_node_crypto3 = require("node:crypto");
@@ -1925,9 +1894,9 @@ var Nodes = class {
    * @param {Leaders} leaders
    */
   constructor(urls, options, leaders) {
-    const { token, tokenFile, ca, proxies, deadlineMs = 5e3, fetch, onFailOpen, ...others } = options;
+    const { token, tokenFile, ca, proxies, deadlineMs = 5e3, fetch, onFailOpen, database, ...others } = options;
     const [unknown2] = Object.keys(others);
-    if (unknown2 !== void 0) throw new TypeError(`there is no option ${unknown2}; the options are token, tokenFile, ca, proxies, deadlineMs, fetch, onFailOpen`);
+    if (unknown2 !== void 0) throw new TypeError(`there is no option ${unknown2}; the options are token, tokenFile, ca, proxies, deadlineMs, fetch, onFailOpen, database`);
     if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
     if (fetch !== void 0 && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     if (onFailOpen !== void 0 && typeof onFailOpen !== "function") throw new TypeError("onFailOpen must be a function");
@@ -1939,6 +1908,7 @@ var Nodes = class {
     this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     this.onFailOpen = onFailOpen;
+    this.database = database;
     this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
   }
@@ -2087,6 +2057,51 @@ function refusal({ json, status }) {
 __name(refusal, "refusal");
 var asName = /* @__PURE__ */ __name((value) => Number.isSafeInteger(value) || typeof value === "bigint" ? String(value) : value, "asName");
 
+// src/messages.js
+var MESSAGES_MAX = 16;
+var PAYLOAD_BYTES_MAX = 1 << 20;
+var PAYLOAD_DEPTH_MAX = 128;
+var Outbox = class {
+  static {
+    __name(this, "Outbox");
+  }
+  /** @type {Message[]} */
+  messages = [];
+  #payloadBytes = 0;
+  /**
+   * Adds a message with a copy of the payload, or throws and adds nothing.
+   * @param {string} eventType
+   * @param {unknown} payload
+   * @param {unknown} recipient
+   * @param {string} [eventId]
+   * @returns {Message}
+   */
+  add(eventType, payload, recipient, eventId) {
+    const account = asName(recipient);
+    checkName("eventType", eventType);
+    if (eventId !== void 0) checkName("eventId", eventId);
+    if (!(typeof account === "string" && new RegExp("^\\P{Cc}+$", "u").test(account) && account.isWellFormed() && utf8(account).length <= 255)) {
+      throw new TypeError("the account of an event must be an integer, or 1 to 255 bytes without control characters");
+    }
+    const text = JSON.stringify(payload);
+    if (!text?.startsWith("{")) throw new TypeError("the payload must be a JSON object; put a list or another value into one");
+    const [copy, bytes2] = [JSON.parse(text), this.#payloadBytes + utf8(text).length];
+    if (bytes2 > PAYLOAD_BYTES_MAX) throw new RangeError(`the payloads of one response may have ${PAYLOAD_BYTES_MAX} bytes in all, not ${bytes2}`);
+    if (isDeeperThan(PAYLOAD_DEPTH_MAX, copy)) throw new RangeError(`the payload may be ${PAYLOAD_DEPTH_MAX} levels deep`);
+    if (this.messages.length === MESSAGES_MAX) throw new RangeError(`one response may publish ${MESSAGES_MAX} events`);
+    const message = { account, eventType, eventId, payload: copy };
+    this.messages.push(message);
+    this.#payloadBytes = bytes2;
+    return message;
+  }
+};
+function checkName(field, name) {
+  if (!(typeof name === "string" && /^[\w.-]{1,256}$/.test(name))) throw new TypeError(`${field} must be 1 to 256 letters, digits, _, . and -`);
+}
+__name(checkName, "checkName");
+var isDeeperThan = /* @__PURE__ */ __name((levels, value) => typeof value === "object" && value !== null && (levels === 0 || Object.values(value).some((item) => isDeeperThan(levels - 1, item))), "isDeeperThan");
+var withApplication = /* @__PURE__ */ __name((message, account) => ({ ...message, account: void 0, application: { name: account, uid: account } }), "withApplication");
+
 // src/attempts.js
 var BACKGROUND_MAX_MS = 6e4;
 var RENEW_MAX_MS = 6e5;
@@ -2216,7 +2231,7 @@ var HeldKey = class {
    * Stores the response, and publishes the messages.
    * @param {Stored} stored
    * @param {Message[]} messages
-   * @returns {Promise<Completed>}
+   * @returns {Promise<boolean>} It is false if the node has refused the response.
    */
   complete(stored, messages) {
     return persist((deadlineMs) => this.#tryComplete(stored, messages, deadlineMs), this.#deadlineMs);
@@ -2226,13 +2241,13 @@ var HeldKey = class {
    * @param {Stored} stored
    * @param {Message[]} all
    * @param {number} deadlineMs
-   * @returns {Promise<Completed>}
+   * @returns {Promise<boolean>}
    */
   async #tryComplete(stored, all, deadlineMs) {
     const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
     for (let isKept2 = true, messages = all; ; ) {
       const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
-      if (response.status === 200) return { isKept: isKept2, refused: all.filter((message) => !messages.includes(message)) };
+      if (response.status === 200) return isKept2;
       const error = refusal(response);
       const fields = Array.isArray(response.json.errors) ? response.json.errors.map(({ field }) => String(field)) : [];
       const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
@@ -2288,8 +2303,8 @@ __name(withDefaults, "withDefaults");
 
 // src/receipts/options.js
 function checkDatabase(database) {
-  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
-  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
+  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return database;
+  if (typeof database === "function" && !(database.transaction ?? database.begin)) return database;
   const given = typeof database === "function" ? "client" : typeof database?.connect === "function" ? "Client" : typeof database;
   throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }
@@ -2337,33 +2352,73 @@ CREATE INDEX IF NOT EXISTS onceward_receipts_expiry ON onceward_receipts (expire
 CREATE INDEX IF NOT EXISTS onceward_receipts_unsent ON onceward_receipts (scope, account, key) WHERE unsent IS NOT NULL;
 END IF; END`;
 var RECEIPTS_MIGRATION = `DO E'${CREATE.replaceAll(";", "\\x3b")}'`;
-var NOW = "extract(epoch FROM statement_timestamp())::bigint";
+var NOW = "date_part('epoch', statement_timestamp())::bigint";
 var NAMED = "scope = $1 AND account = $2 AND key = $3";
-var MARKED = "scope = names[1] AND account = names[2] AND key = names[3]";
-var INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5::bigint, $6, $7`;
+var INTO = "INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent)";
+var RECEIPT = `$1, $2, $3, $4, ${NOW} + $5::bigint, $6, NULL`;
+var LOCK = "pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0))";
 var LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
-var TAKE = `WITH taken AS (${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING 1)
-  SELECT txid_current()::text AS id, ${LOCATION} FROM taken`;
+var TAKE = `WITH taken AS (${INTO} SELECT ${RECEIPT} WHERE ${LOCK} ON CONFLICT DO NOTHING RETURNING 1) SELECT txid_current()::text AS id, ${LOCATION} FROM taken`;
+var TAKE_LOCK = `SELECT ${LOCK} AS taken, current_setting('transaction_isolation') AS isolation, txid_current()::text AS id, ${LOCATION}`;
+var IDENTIFY = `SELECT txid_current()::text AS id, ${LOCATION}`;
 var LOCATE = `SELECT ${LOCATION}`;
-var READ = `SELECT fingerprint, response, unsent FROM onceward_receipts WHERE ${NAMED}`;
-var STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
+var READ = `SELECT fingerprint, response FROM onceward_receipts WHERE ${NAMED}`;
+var LOOK_UP = `${READ} AND current_setting('transaction_isolation') = 'read committed'`;
 var OUTCOME = "SELECT txid_status($1::bigint) AS status";
-var MARK_SENT = `UPDATE onceward_receipts SET unsent = free.rest FROM (
-  SELECT names, rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text), onceward_receipts AS receipt
-  WHERE ${MARKED} AND receipt.unsent = mark.unsent FOR UPDATE OF receipt SKIP LOCKED) AS free WHERE ${MARKED}`;
-var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
-  WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
+var [EVENTS, REFUSED] = ["onceward:events", "onceward:refused"];
+var EVENT_TTL_S = 86400;
+var [PAGE_ROWS, PAGE_BYTES] = [500, 1e6];
+var MICROSECONDS = "(date_part('epoch', statement_timestamp()) * 1000000)::bigint";
+var event = /* @__PURE__ */ __name((after) => `'${EVENTS}', $${after + 1}, ${MICROSECONDS} || $${after + 2}, '', ${NOW} + ${EVENT_TTL_S}, '', $${after + 3}`, "event");
+function store(receipt, events) {
+  const first = receipt ? 6 : 0;
+  const rows = [...receipt ? [RECEIPT] : [], ...Array.from({ length: events }, (_, at) => event(first + 3 * at))];
+  const update = receipt === "taken" ? "ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, expires_at = excluded.expires_at" : "";
+  return `${INTO} SELECT * FROM (VALUES (${rows.join("), (")})) AS rows WHERE txid_current()::text = $${first + 3 * events + 1} ${update}`;
+}
+__name(store, "store");
+var ADD_EVENT = `${INTO} VALUES (${event(0)}) RETURNING ${LOCATION}, (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema`;
+var page = /* @__PURE__ */ __name((condition, rows) => `SELECT scope, account, key, unsent, bytes::text FROM (
+  SELECT *, sum(octet_length(unsent)) OVER (ORDER BY scope, account, key) AS bytes FROM (
+  SELECT scope, account, key, unsent FROM onceward_receipts WHERE unsent IS NOT NULL AND ${condition} ORDER BY scope, account, key LIMIT ${rows}
+  ) AS oldest) AS page WHERE bytes - octet_length(unsent) < ${PAGE_BYTES} ORDER BY scope, account, key`, "page");
+var EVENTS_AFTER = page(`scope = '${EVENTS}' AND account > $1`, PAGE_ROWS);
+var EVENTS_OF = page(`scope = '${EVENTS}' AND account = $1`, PAGE_ROWS);
+var UNSENT = page(`scope <> '${EVENTS}' AND (scope, account, key) > ($1, $2, $3)`, 60);
+var CHOSEN = `(SELECT chosen.* FROM json_to_recordset($1::json) AS chosen (scope text, account text, key text, read text, rest text)
+  JOIN onceward_receipts AS stored USING (scope, account, key) WHERE chosen.read IS NULL OR chosen.read = stored.unsent FOR UPDATE OF stored SKIP LOCKED) AS free
+  WHERE (own.scope, own.account, own.key) = (free.scope, free.account, free.key)`;
+var DELETE_SENT = `WITH sent AS (DELETE FROM onceward_receipts AS own USING ${CHOSEN} RETURNING 1) SELECT count(*)::text AS status FROM sent`;
+var SET_ASIDE = `UPDATE onceward_receipts AS own SET scope = '${REFUSED}' FROM ${CHOSEN}`;
+var MARK_SENT = `UPDATE onceward_receipts AS own SET unsent = free.rest FROM ${CHOSEN}`;
+var UNSENT_AGE = `SELECT greatest(0, ${NOW} - min(expires_at) + ${EVENT_TTL_S})::text AS status FROM onceward_receipts WHERE unsent IS NOT NULL`;
 var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING 1)
   SELECT 'deleted' AS status FROM deleted`;
-var COLUMNS = /* @__PURE__ */ new Map([
+var OF_PAGE = ["scope", "account", "key", "unsent", "bytes"];
+var COLUMNS = new Map([
   [TAKE, ["id", "location"]],
+  [IDENTIFY, ["id", "location"]],
   [LOCATE, ["location"]],
-  [READ, ["fingerprint", "response", "unsent"]],
-  [OUTCOME, ["status"]],
-  [UNSENT, ["scope", "account", "key", "unsent"]],
-  [DELETE, ["status"]]
+  [ADD_EVENT, ["location", "schema"]],
+  [READ, ["fingerprint", "response"]],
+  ...[EVENTS_AFTER, EVENTS_OF, UNSENT].map((statement) => (
+    /** @type {[string, string[]]} */
+    [statement, OF_PAGE]
+  )),
+  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
+    /** @type {[string, string[]]} */
+    [statement, ["status"]]
+  ))
 ]);
+var inSchema = /* @__PURE__ */ __name((statement, schema) => schema ? statement.replace(/(?<= )onceward_receipts/g, (name) => `${schema}.${name}`) : statement, "inSchema");
+var literal = /* @__PURE__ */ __name((value) => `E'${String(value).replace(/[\\']/g, "$&$&")}'::text`, "literal");
+var withValues = /* @__PURE__ */ __name((statement, values2 = []) => statement.replace(/\$(\d+)/g, (_, number) => literal(values2[number - 1])), "withValues");
+function asTemplate(statement, values2) {
+  const parts = statement.replace(/\$\d+/g, "$&::text").split(/\$\d+/);
+  return [Object.assign(parts, { raw: [...parts] }), ...[...statement.matchAll(/\$(\d+)/g)].map(([, number]) => String(values2[Number(number) - 1]))];
+}
+__name(asTemplate, "asTemplate");
 
 // src/receipts/pool.js
 var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
@@ -2392,10 +2447,19 @@ var Pooled = class {
   hasConflict = false;
   isUsed = false;
   isBound = true;
+  /** @type {any[][]} The rows of each statement that was sent with BEGIN. */
+  opened = [];
+  /** @type {string[]} These statements are sent with COMMIT. */
+  closing = [];
   #pool;
-  /** @param {Database} pool */
-  constructor(pool) {
+  #opening;
+  /**
+   * @param {Database} pool
+   * @param {string[]} opening These statements are sent with BEGIN.
+   */
+  constructor(pool, opening) {
     this.#pool = pool;
+    this.#opening = opening;
   }
   /** @param {Parameters<Transact<Transaction>>[0]} work */
   transact = /* @__PURE__ */ __name(async (work) => {
@@ -2403,9 +2467,10 @@ var Pooled = class {
     const sql = /* @__PURE__ */ __name(async (parts, ...values2) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values2)).rows, "sql");
     let isReusable = true;
     try {
-      await client.query("BEGIN");
+      const results = await client.query(["BEGIN", ...this.#opening].join("; "));
+      this.opened = [results].flat().slice(1).map(({ rows }) => rows);
       await work(this.#bind(client), sql);
-      await client.query("COMMIT");
+      await client.query([...this.closing, "COMMIT"].join("; "));
     } catch (error) {
       await client.query("ROLLBACK").catch(() => isReusable = false);
       throw error;
@@ -2434,16 +2499,13 @@ var Pooled = class {
 };
 
 // src/receipts/prisma.js
-function fencePrisma8(tx) {
-  const send3 = /* @__PURE__ */ __name(async (columns, ...query) => {
-    const statement = tx.raw.sql(...query);
-    if (!columns) return await tx.execute(statement.affectedCount().build());
-    const row = Object.fromEntries(columns.map((name) => [name, { codecId: "pg/text@1", nullable: true }]));
-    return await tx.query(statement.returnsRow(row).build());
-  }, "send");
-  return { binding: checkingPlans(tx), send: send3 };
-}
-__name(fencePrisma8, "fencePrisma8");
+var sendInPrisma8 = /* @__PURE__ */ __name((tx) => async (columns, ...query) => {
+  const statement = tx.raw.sql(...query);
+  if (!columns) return await tx.execute(statement.affectedCount().build());
+  const row = Object.fromEntries(columns.map((name) => [name, { codecId: "pg/text@1", nullable: true }]));
+  return await tx.query(statement.returnsRow(row).build());
+}, "sendInPrisma8");
+var fencePrisma8 = /* @__PURE__ */ __name((tx) => ({ binding: checkingPlans(tx), send: sendInPrisma8(tx) }), "fencePrisma8");
 var checkingPlans = /* @__PURE__ */ __name((tx) => new Proxy(tx, {
   get(_, name) {
     if (name === "transaction") return (work, ...more) => tx.transaction((inner) => work(checkingPlans(inner)), ...more);
@@ -2587,20 +2649,20 @@ var afterTransaction = import_node_async_hooks.AsyncLocalStorage && new import_n
 function fenceTypeOrm(runner, state) {
   const { databaseConnection: client, broadcaster, release } = runner;
   const { broadcast } = broadcaster;
-  let hasEnded = false;
+  let hasEnded2 = false;
   runner.databaseConnection = checked(client, ["query"], (statement) => {
     if (state.isOpen) checkWithin(statement);
-    if (statement !== "ROLLBACK") checkOpen(!hasEnded || afterTransaction?.getStore() === runner);
-    hasEnded ||= statement === "COMMIT" || statement === "ROLLBACK";
+    if (statement !== "ROLLBACK") checkOpen(!hasEnded2 || afterTransaction?.getStore() === runner);
+    hasEnded2 ||= statement === "COMMIT" || statement === "ROLLBACK";
   });
-  broadcaster.broadcast = (event, ...args) => {
-    const call2 = /* @__PURE__ */ __name(() => broadcast.call(broadcaster, event, ...args), "call");
-    const isHeard = hasEnded && /^AfterTransaction(Commit|Rollback)$/.test(event) && (runner.dataSource ?? runner.connection).subscribers.length > 0;
+  broadcaster.broadcast = (event2, ...args) => {
+    const call2 = /* @__PURE__ */ __name(() => broadcast.call(broadcaster, event2, ...args), "call");
+    const isHeard = hasEnded2 && /^AfterTransaction(Commit|Rollback)$/.test(event2) && (runner.dataSource ?? runner.connection).subscribers.length > 0;
     return isHeard && afterTransaction ? afterTransaction.run(runner, call2) : call2();
   };
   runner.release = async () => {
-    const isOpen = !hasEnded && !runner.isReleased;
-    hasEnded = true;
+    const isOpen = !hasEnded2 && !runner.isReleased;
+    hasEnded2 = true;
     if (isOpen) await client.query("ROLLBACK").catch(() => {
     });
     return await release.call(runner);
@@ -2642,13 +2704,43 @@ async function probeSavepoints(tx) {
 }
 __name(probeSavepoints, "probeSavepoints");
 
+// src/receipts/libraries.js
+function rowsIn(tx) {
+  const [isTransaction, run3] = recognize(tx);
+  if (!isTransaction) throw new TypeError("transaction must be a client of node-pg 8.23 or newer after BEGIN, or a transaction of Prisma, Drizzle, Kysely, Knex, TypeORM or Sequelize");
+  return async (...query) => {
+    const result = await run3(...query);
+    return result.rows ?? result;
+  };
+}
+__name(rowsIn, "rowsIn");
+function recognize(tx) {
+  if (hasMethods(tx, "$queryRawUnsafe")) return [!hasMethods(tx, "$connect"), (statement, values2) => tx.$queryRawUnsafe(statement, ...values2)];
+  if (hasMethods(tx, "toSql", "query", "execute") && hasMethods(tx.raw, "sql")) {
+    return [!hasMethods(tx, "connect"), (statement, values2) => sendInPrisma8(tx)(COLUMNS.get(statement), ...asTemplate(statement, values2))];
+  }
+  if (hasMethods(tx, "$with", "execute")) return [hasMethods(tx, "rollback"), (statement, values2) => tx.execute(withValues(statement, values2))];
+  if (hasMethods(tx, "selectFrom", "withoutPlugins")) {
+    return [tx.isTransaction, (sql, parameters) => tx.withoutPlugins().executeQuery({ sql, parameters, query: { kind: "RawNode", sqlFragments: [sql], parameters: [] }, queryId: { queryId: "onceward" } })];
+  }
+  if (hasMethods(tx, "afterCommit")) return [true, (statement, bind) => tx.sequelize.query(statement, { bind, transaction: tx, type: "SELECT" })];
+  if (hasMethods(tx, "raw", "transaction")) return [tx.isTransaction, (statement, values2) => tx.raw(statement.replace(/\$\d/g, "?"), values2)];
+  const isTransaction = (tx?.queryRunner ?? tx)?.isTransactionActive ?? ["T", "E"].includes(tx?.getTransactionStatus?.());
+  return [isTransaction, (statement, values2) => tx.query(statement, values2)];
+}
+__name(recognize, "recognize");
+
 // src/receipts/transaction.js
 var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
 var GUARD = "DECLARE onceward CURSOR WITH HOLD FOR SELECT current_setting('only the receipt may commit, and its sql must use the transaction')";
+var UNGUARD = "CLOSE onceward";
+var openTransactions = shared("openTransactions", /* @__PURE__ */ new WeakMap());
 var OpenTransaction = class {
   static {
     __name(this, "OpenTransaction");
   }
+  /** @type {Set<string>} The accounts of the events that it has inserted. */
+  recipients = /* @__PURE__ */ new Set();
   /** @type {any} The ORM's transaction, or the pool's, as the work gets it. */
   binding;
   /** @type {Pooled | undefined} */
@@ -2662,15 +2754,51 @@ var OpenTransaction = class {
   }, "#end");
   /** @type {Promise<unknown> | undefined} */
   #ended;
+  #schema;
+  /**
+   * @param {Source} database
+   * @param {string} [schema]
+   */
+  constructor(database, schema) {
+    this.database = database;
+    this.#schema = schema;
+  }
   get isOpen() {
     return this.#send !== void 0;
   }
   /**
-   * @param {Source} database
+   * Begins, and runs the statements. A pool needs one round trip for all of that.
+   * @param {Statement[]} statements
+   * @returns {Promise<any[][]>} The rows of each statement.
+   */
+  async begin(statements) {
+    if (typeof this.database === "function") return await this.#enter(this.database).then(() => this.#runEach(statements));
+    this.pooled = new Pooled(this.database, statements.map(([statement, values2]) => withValues(statement, values2)));
+    await this.#enter(this.pooled.transact);
+    return this.pooled.opened;
+  }
+  /**
+   * Like `begin`, for work. Until `commitGuarded`, nobody can commit.
+   * @param {Statement[]} statements
+   * @returns {Promise<any[][]>}
+   */
+  async beginGuarded(statements) {
+    const [, ...rows] = await this.begin([[GUARD], ...statements]);
+    await this.#probe?.();
+    openTransactions.set(this.binding, this);
+    return rows;
+  }
+  /** @param {Statement[]} statements */
+  async #runEach(statements) {
+    const results = [];
+    for (const statement of statements) results.push(await this.rows(...statement));
+    return results;
+  }
+  /**
+   * @param {Transact<any>} transact
    * @returns {Promise<void>}
    */
-  begin(database) {
-    const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
+  #enter(transact) {
     let isSpent = false;
     return new Promise((begun, failed) => {
       const work = /* @__PURE__ */ __name(async (tx, sql) => {
@@ -2694,29 +2822,31 @@ var OpenTransaction = class {
   }
   /**
    * @param {string} statement
-   * @param {unknown[]} [values] They are sent as text, which all libraries pass on alike.
+   * @param {unknown[]} [values]
    * @returns {Promise<any[]>} The rows of a SELECT, and none for another statement.
    */
   async rows(statement, values2 = []) {
     if (this.#send === void 0) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE2}`);
-    const valueOf = /* @__PURE__ */ __name((number) => values2[Number(number) - 1]?.toString(), "valueOf");
-    const text = statement.replace(/\$(\d)/g, (name, number) => `${valueOf(number) === void 0 ? "NULL" : name}::text`);
-    const [parts, columns] = [text.split(/\$\d/), COLUMNS.get(statement)];
-    const used = [...text.matchAll(/\$(\d)/g)].map(([, number]) => valueOf(number));
-    const rows = await this.#send(columns, Object.assign(parts, { raw: [...parts] }), ...used);
+    const columns = COLUMNS.get(statement);
+    const rows = await this.#send(columns, ...asTemplate(inSchema(statement, this.#schema), values2));
     if (!columns) return [];
     if (!Array.isArray(rows)) throw new TypeError(ADVICE2);
     return rows;
   }
-  /** Until `unbind`, nobody can commit. */
-  async guard() {
-    if (!this.pooled) await this.rows(GUARD);
-    await this.#probe?.();
-  }
-  /** Lets the receipt commit. */
-  async unbind() {
+  /** @type {(statement: string, values: unknown[]) => Promise<any[]>} Like the work's own statements, it can't follow the last one. */
+  rowsOfWork = /* @__PURE__ */ __name(async (statement, values2) => this.pooled ? (await this.binding.query(statement, values2)).rows : await this.rows(statement, values2), "rowsOfWork");
+  /**
+   * Runs a last statement, and commits.
+   * @param {Statement | undefined} last
+   * @param {() => void} onCommit It is called before COMMIT is sent.
+   */
+  async commitGuarded(last, onCommit) {
     if (this.pooled) this.pooled.isBound = false;
-    else await this.rows("CLOSE onceward");
+    if (last) await this.rows(...last);
+    if (this.pooled && this.isOpen) this.pooled.closing = [UNGUARD];
+    else await this.rows(UNGUARD);
+    onCommit();
+    await this.commit();
   }
   async commit() {
     this.#close(true);
@@ -2735,96 +2865,195 @@ var OpenTransaction = class {
     this.#end(commits);
   }
 };
-async function runAlone(database, statement, values2, { keepsLevel } = {}) {
-  const transaction = new OpenTransaction();
+var ASIDE = (
+  /** @type {Statement[]} */
+  [["SET TRANSACTION ISOLATION LEVEL READ COMMITTED"], ["SET LOCAL synchronous_commit = off"], ["SET LOCAL idle_in_transaction_session_timeout = 5000"]]
+);
+async function runAlone(table, statement, values2, { keepsLevel } = {}) {
+  const transaction = new OpenTransaction(table.database, table.schema);
   try {
-    await transaction.begin(database);
-    if (!keepsLevel) await transaction.rows("SET TRANSACTION ISOLATION LEVEL READ COMMITTED");
+    await transaction.begin(keepsLevel ? [] : ASIDE);
     const rows = await transaction.rows(statement, values2);
     await transaction.commit();
     return rows;
   } catch (error) {
     await transaction.rollback();
-    if (!keepsLevel && stateOf(error) === "25001") return await runAlone(database, statement, values2, { keepsLevel: true });
+    if (!keepsLevel && stateOf(error) === "25001") return await runAlone(table, statement, values2, { keepsLevel: true });
     throw error;
   }
 }
 __name(runAlone, "runAlone");
 
-// src/receipts/marks.js
-var PAUSE_MS2 = 100;
-var WAITING_MAX = 1e3;
-var busy = /* @__PURE__ */ new WeakMap();
-var write = /* @__PURE__ */ __name(async (database, marks) => marks.length > 0 && await runAlone(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {
-}), "write");
-var markOf = /* @__PURE__ */ __name((names, unsent, left) => ({ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null }), "markOf");
-async function markSent(database, mark) {
-  const known = busy.get(database);
-  if (known) return void (known.waiting.length < WAITING_MAX && known.waiting.push(mark));
-  if (!sharesIo) return void await write(database, [mark]);
-  const waiting = [mark];
-  busy.set(database, { waiting, writing: Promise.resolve() });
-  const next = /* @__PURE__ */ __name(async () => {
-    if (waiting.length === 0) return void busy.delete(database);
-    await flushMarks(database);
-    setTimeout2(next, PAUSE_MS2).unref();
-  }, "next");
-  await next();
+// src/receipts/sending.js
+async function sendEvents(table, { account, givesWay } = {}) {
+  let [published, after, hasAdvanced, hasFailed] = [0, "", false, false];
+  const seen = /* @__PURE__ */ new Set();
+  while (true) {
+    const rows = await runAlone(table, account === void 0 ? EVENTS_AFTER : EVENTS_OF, [account ?? after]);
+    const outcomes = await post(table.nodes, rows.map(({ account: account2, unsent }) => ({ account: account2, text: unsent.slice(1, -1) })));
+    const [sent, refused2] = ["sent", "refused"].map((outcome) => rows.filter((_, at) => outcomes[at] === outcome).map(({ scope, account: account2, key }) => ({ scope, account: account2, key })));
+    const deleted = sent.length > 0 ? Number((await runAlone(table, DELETE_SENT, [JSON.stringify(sent)]))[0].status) : 0;
+    if (refused2.length > 0) await runAlone(table, SET_ASIDE, [JSON.stringify(refused2)]);
+    published += sent.length;
+    hasFailed ||= outcomes.includes("failed");
+    if (givesWay && deleted < sent.length / 2) return { published, hasGivenWay: true };
+    const isFull = account === void 0 && (rows.length === PAGE_ROWS || Number(rows.at(-1)?.bytes) >= PAGE_BYTES);
+    hasAdvanced ||= isFull && seen.size < seen.add(rows[rows.length - 1].key).size;
+    if (!isFull && !hasAdvanced) break;
+    [after, hasAdvanced] = isFull ? [rows[rows.length - 1].account, hasAdvanced] : ["", false];
+  }
+  if (hasFailed) throw new Unavailable("the cluster has not taken all events");
+  return { published, hasGivenWay: false };
 }
-__name(markSent, "markSent");
-async function flushMarks(database) {
-  const known = busy.get(database);
-  if (known) await (known.writing = known.writing.then(() => write(database, known.waiting.splice(0))));
+__name(sendEvents, "sendEvents");
+async function post(nodes, messages) {
+  if (messages.length === 0) return [];
+  const entries = messages.map(({ account, text }) => `{"account":${JSON.stringify(account)},${text.slice(1)}`);
+  const response = await nodes.request(Object.assign(callOnKey("/v1/messages", {}, messages[0].account), { body: `{"messages":[${entries.join(",")}]}` }));
+  if (response.status === 200) return messages.map((message, at) => outcomeOf(message, response.json.results?.[at]));
+  if (response.status === 404) throw new Error("the nodes lack /v1/messages: upgrade them");
+  if (response.status !== 400 && response.status !== 413) throw refusal(response);
+  if (messages.length === 1) return [outcomeOf(messages[0], { status: response.status, detail: refusal(response).message })];
+  const first = await post(nodes, messages.slice(0, messages.length >> 1));
+  const rest = messages.slice(first.length);
+  return [...first, ...first.includes("failed") ? rest.map(() => (
+    /** @type {const} */
+    "failed"
+  )) : await post(nodes, rest)];
 }
-__name(flushMarks, "flushMarks");
+__name(post, "post");
+function outcomeOf({ account, text }, { status, detail }) {
+  if (status === 202 || status === 409) return "sent";
+  if (status >= 500 || status === 429) return "failed";
+  console.error(`onceward: the event ${/"eventId": ?"([\w.-]+)"/.exec(text)?.[1]} of the account ${JSON.stringify(account)} is not published: ${detail}`);
+  return "refused";
+}
+__name(outcomeOf, "outcomeOf");
+
+// src/receipts/sender.js
+var ROUND_EVERY_MS = 50;
+var RETRY_AFTER_MS = 1e3;
+var WATCH_MAX_MS = 24e4;
+var ALIVE_MS = 250;
+var logFailure = rareLog("warn");
+var hasEnded = /* @__PURE__ */ __name(({ database }) => Boolean(Reflect.get(database, "ending")), "hasEnded");
+var Sender = class {
+  static {
+    __name(this, "Sender");
+  }
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer;
+  /** @type {Promise<void> | undefined} */
+  #round;
+  #isDue = false;
+  #hasFailed = false;
+  #insertedAt = -Infinity;
+  #pausedUntil = 0;
+  /** @type {(() => Promise<unknown>)[]} */
+  #waiting = [];
+  /** @type {Promise<unknown>} */
+  #completing = Promise.resolve();
+  /** @param {Table} table */
+  constructor(table) {
+    this.table = table;
+  }
+  noteCommit() {
+    if (this.#isDue) return;
+    this.#isDue = true;
+    this.#plan();
+  }
+  /** No library reports the commit of the caller's transaction, so the rounds go on, ever more rarely. */
+  noteInsert() {
+    this.#insertedAt = import_node_perf_hooks.performance.now();
+    this.noteCommit();
+  }
+  /** @param {() => Promise<unknown>} complete It is called soon, together with others. It must not reject. */
+  completeSoon(complete) {
+    if (this.#waiting.push(complete) === 1) setTimeout2(() => this.#completeAll(), ROUND_EVERY_MS);
+  }
+  #completeAll() {
+    return this.#completing = Promise.all([this.#completing, ...this.#waiting.splice(0).map((complete) => complete())]).then(() => {
+    });
+  }
+  /** @returns {Promise<unknown> | undefined} Ends the rounds, after a last one if anything may be left. */
+  close() {
+    const mayHaveEvents = this.#isDue || this.#round || import_node_perf_hooks.performance.now() - this.#insertedAt < WATCH_MAX_MS;
+    [this.#isDue, this.#insertedAt, this.#pausedUntil] = [false, -Infinity, Infinity];
+    clearTimeout2(this.#timer);
+    if (!mayHaveEvents && this.#waiting.length === 0) return void 0;
+    return Promise.all([this.#completeAll(), mayHaveEvents && sendEvents(this.table).catch((error) => logFailure(`events are left to the next sweep: ${error}`))]);
+  }
+  #plan() {
+    clearTimeout2(this.#timer);
+    const now = import_node_perf_hooks.performance.now();
+    const ageMs = now - this.#insertedAt;
+    if (this.#round || this.#pausedUntil === Infinity || !(this.#isDue || ageMs < WATCH_MAX_MS)) return;
+    this.#timer = setTimeout2(() => this.#round = this.#send(), Math.max(this.#isDue ? 0 : ageMs / 4, this.#pausedUntil - now));
+    if (this.#hasFailed || !(this.#isDue || ageMs < ALIVE_MS)) this.#timer.unref();
+  }
+  async #send() {
+    const began = import_node_perf_hooks.performance.now();
+    let pausedUntil = began + ROUND_EVERY_MS;
+    [this.#isDue, this.#hasFailed] = [false, false];
+    try {
+      if ((await sendEvents(this.table, { givesWay: true })).hasGivenWay) {
+        this.#isDue = true;
+        pausedUntil = import_node_perf_hooks.performance.now() + Math.min(Math.max(10 * (import_node_perf_hooks.performance.now() - began), 200), 5e3);
+      }
+    } catch (error) {
+      [this.#isDue, this.#hasFailed] = [true, true];
+      pausedUntil = hasEnded(this.table) ? Infinity : import_node_perf_hooks.performance.now() + RETRY_AFTER_MS;
+      logFailure(`events are not sent yet, and stay in their table: ${error}`);
+    }
+    [this.#round, this.#pausedUntil] = [void 0, Math.max(this.#pausedUntil, pausedUntil)];
+    this.#plan();
+  }
+};
 
 // src/receipts/sweep.js
-async function sweep(nodes, database, isStopped = () => false) {
-  checkDatabase(database);
-  const swept = { published: 0, refused: 0, deleted: 0 };
-  await flushMarks(database);
-  const run3 = /* @__PURE__ */ __name((statement, values2) => runAlone(database, statement, values2), "run");
-  for (let names = ["", "", ""], rows; !isStopped() && (rows = await run3(UNSENT, names)).length > 0; ) {
-    for (const { scope, account, key, unsent } of rows) {
-      if (isStopped()) return swept;
-      const left = [];
-      for (const message of JSON.parse(unsent)) {
-        if (await publish(nodes, account, message)) swept.published++;
-        else left.push(message);
-      }
-      swept.refused += left.length;
-      names = [scope, account, key];
-      await run3(MARK_SENT, [JSON.stringify([markOf(names, unsent, left)])]);
-    }
+async function sweep(table, isStopped = () => false) {
+  const swept = { published: (await sendEvents(table)).published, refused: 0, deleted: 0 };
+  for (let names = ["", "", ""], rows; !isStopped() && (rows = await runAlone(table, UNSENT, names)).length > 0; ) {
+    const lists = rows.map(({ unsent }) => JSON.parse(unsent, keepingDigits).map((message) => JSON.stringify(message)));
+    const outcomes = await post(table.nodes, rows.flatMap(({ account }, at) => lists[at].map((text) => ({ account, text }))));
+    if (outcomes.includes("failed")) throw new Unavailable("the cluster has not taken all events");
+    const marks = rows.map(({ scope, account, key, unsent }, at) => {
+      const left = lists[at].filter(() => outcomes.shift() === "refused");
+      [names, swept.published, swept.refused] = [[scope, account, key], swept.published + lists[at].length - left.length, swept.refused + left.length];
+      return { scope, account, key, read: unsent, rest: left.length > 0 ? `[${left.join(",")}]` : null };
+    });
+    await runAlone(table, MARK_SENT, [JSON.stringify(marks.filter(({ read: read2, rest }) => read2 !== rest))]);
   }
-  for (let rows; !isStopped() && (rows = await run3(DELETE)).length > 0; ) swept.deleted += rows.length;
+  for (let rows; !isStopped() && (rows = await runAlone(table, DELETE)).length > 0; ) swept.deleted += rows.length;
   return swept;
 }
 __name(sweep, "sweep");
-async function publish(nodes, account, message) {
-  const response = await nodes.request(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
-  if (response.status === 202 || response.status === 409 && String(response.json.detail).includes("eventId")) return true;
-  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(response).message}`);
-  return false;
-}
-__name(publish, "publish");
+var keepingDigits = /* @__PURE__ */ __name((_, value, context) => typeof value === "number" && context?.source ? (
+  /** @type {any} */
+  JSON.rawJSON(context.source)
+) : value, "keepingDigits");
 
 // src/receipts/sweeper.js
 var SWEEP_EVERY_MS = 6e4;
 var TICK_MS = 1e3;
 var WAIT_MAX_MS = 1e4;
 var JOBS_MAX = 1e3;
+var IS_SERVERLESS = ["AWS_LAMBDA_FUNCTION_NAME", "VERCEL", "K_SERVICE", "FUNCTIONS_WORKER_RUNTIME"].some(variable);
 var sweeper = shared("sweeper", { jobs: /* @__PURE__ */ new Map(), isLooping: false, hasFake: false });
 var { jobs } = sweeper;
-var logFailure = rareLog("warn");
-function keepSwept(nodes, database, table) {
-  if (!sharesIo || sweeper.hasFake && nodes.hasOwnFetch) return;
-  const name = table === void 0 ? database : `${nodes.all[0].url} ${table}`;
-  const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
+var logFailure2 = rareLog("warn");
+function keepSwept({ nodes, database, schema }, location) {
+  if (!sharesIo || sweeper.hasFake && nodes.hasOwnFetch) return void 0;
+  const name = location === void 0 ? database : `${nodes.all[0].url} ${location}`;
+  const table = { nodes, database: typeof database === "function" ? inThisContext(database) : database, schema };
+  const known = jobs.get(name);
+  const job = known && !hasEnded(known.sender.table) ? known : { sender: new Sender(table), dueAt: 0, isRunning: false, location };
+  job.sender.table = table;
   jobs.delete(name);
-  jobs.set(name, Object.assign(job, { nodes, database: typeof database === "function" ? inThisContext(database) : database }));
+  jobs.set(name, job);
   if (jobs.size > JOBS_MAX) jobs.delete(jobs.keys().next().value);
   if (!sweeper.isLooping) void loop();
+  return IS_SERVERLESS ? void 0 : job.sender;
 }
 __name(keepSwept, "keepSwept");
 function noteFake() {
@@ -2832,7 +3061,7 @@ function noteFake() {
 }
 __name(noteFake, "noteFake");
 function stopSweeping(nodes) {
-  for (const [name, job] of jobs) if (job.nodes === nodes) jobs.delete(name);
+  return [...jobs].flatMap(([name, { sender }]) => sender.table.nodes === nodes && jobs.delete(name) && sender.close() || []);
 }
 __name(stopSweeping, "stopSweeping");
 async function loop() {
@@ -2851,63 +3080,62 @@ async function loop() {
 }
 __name(loop, "loop");
 async function run(name, job) {
-  const { nodes, database, table } = job;
-  if (Reflect.get(database, "ending")) return void jobs.delete(name);
+  const { sender: { table }, location } = job;
+  if (hasEnded(table)) return void jobs.delete(name);
   const isStopped = /* @__PURE__ */ __name(() => jobs.get(name) !== job, "isStopped");
   job.isRunning = true;
   try {
-    if (table !== void 0) return void await sweep(nodes, database, isStopped);
-    const [{ location }] = await runAlone(database, LOCATE);
+    if (location !== void 0) return void await sweep(table, isStopped);
+    const [found] = await runAlone(table, LOCATE);
     if (isStopped()) return;
     jobs.delete(name);
-    keepSwept(nodes, database, location);
+    keepSwept(table, found.location);
   } catch (error) {
-    if (table !== void 0 && !isStopped()) logFailure(`the receipts were not swept, which is tried again in a minute: ${error}`);
+    if (error instanceof Unavailable && !isStopped()) job.sender.noteCommit();
+    if (location !== void 0 && !isStopped()) logFailure2(`the receipts were not swept, which is tried again in a minute: ${error}`);
   } finally {
     [job.isRunning, job.dueAt] = [false, import_node_perf_hooks.performance.now() + SWEEP_EVERY_MS];
   }
 }
 __name(run, "run");
 
-// src/receipts/receipt.js
+// src/receipts/events.js
+function rowOf({ account, eventType, eventId = crypto.randomUUID(), payload }, place) {
+  const endOfKey = `${String(place).padStart(2, "0")}x${crypto.randomUUID().replaceAll("-", "")}`;
+  return [String(account), endOfKey, JSON.stringify([{ eventType, eventId, payload }])];
+}
+__name(rowOf, "rowOf");
+async function publishIn(nodes, transaction, { account, eventType, payload, eventId }) {
+  const message = new Outbox().add(eventType, payload, account, eventId);
+  const own = openTransactions.get(transaction);
+  const run3 = own ? own.rowsOfWork : rowsIn(transaction);
+  const database = own?.database ?? nodes.database;
+  if (database === void 0) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
+  const [added2] = await run3(ADD_EVENT, rowOf(message, 0));
+  if (own) own.recipients.add(String(message.account));
+  else keepSwept({ nodes, database, schema: added2.schema }, added2.location)?.noteInsert();
+}
+__name(publishIn, "publishIn");
+var unsentAgeMs = /* @__PURE__ */ __name(async (table) => 1e3 * Number((await runAlone(table, UNSENT_AGE))[0].status), "unsentAgeMs");
+
+// src/receipts/work.js
 var POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
 var ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
 var logUnused = rareLog("warn");
-function stopwatch() {
-  const [steady, wall] = [performance.now(), Date.now()];
-  return () => Math.max(performance.now() - steady, Date.now() - wall);
-}
-__name(stopwatch, "stopwatch");
-var bare = /* @__PURE__ */ __name((key) => key.startsWith('"') ? key.slice(1, -1).replace(/\\(.)/g, "$1") : key, "bare");
-var Receipt = class {
+var Work = class {
   static {
-    __name(this, "Receipt");
+    __name(this, "Work");
   }
-  transaction = new OpenTransaction();
   /** Whether the work has asked for the transaction. */
   isRequested = false;
+  /** @type {Sender | undefined} It is missing where nothing runs in the background. */
+  sender;
   #isCommitting = false;
   #transactionId = "";
-  #nodes;
-  #database;
-  #held;
-  #options;
-  #names;
-  #row;
-  /**
-   * @param {Nodes} nodes
-   * @param {Source} database
-   * @param {HeldKey} held
-   * @param {string} scope
-   * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} options
-   */
-  constructor(nodes, database, held, scope, options) {
-    this.#nodes = nodes;
-    this.#database = database;
-    this.#held = held;
-    this.#options = options;
-    this.#names = [scope, held.names.account, bare(held.names.key)];
-    this.#row = [...this.#names, options.fingerprint, Math.ceil(options.ttl_ms / 1e3)];
+  /** @param {Table} table */
+  constructor(table) {
+    this.table = table;
+    this.transaction = new OpenTransaction(table.database);
   }
   /** An ORM doesn't report its queries, so its transaction counts as used once the work has asked for it. */
   get isUsed() {
@@ -2917,59 +3145,47 @@ var Receipt = class {
   warnIfUnused(finding) {
     if (!this.isUsed) logUnused(`${finding}. That is harmless if it wrote nothing, but a retry can repeat other writes. ${this.transaction.pooled ? POOL_ADVICE : ORM_ADVICE}`);
   }
-  /**
-   * The attempt has ended unless nothing is found. Then the work is to be done, in the open transaction.
-   * @param {() => number} ageMs The time since before the key was begun.
-   * @returns {Promise<Stored | "fingerprint_mismatch" | "in_progress" | undefined>}
-   */
-  async open(ageMs) {
-    const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#options];
-    let found;
+  /** @returns {Promise<unknown>} */
+  async open() {
     try {
-      await transaction.begin(this.#database);
-      await transaction.guard();
-      const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);
-      this.#transactionId = taken?.id;
-      if (taken) keepSwept(this.#nodes, this.#database, taken.location);
-      if (taken && (ageMs() < leaseMs || await this.#held.confirm(leaseMs))) return void 0;
-      if (!taken) [found] = await transaction.rows(READ, this.#names);
+      const [[found]] = await this.transaction.beginGuarded([[IDENTIFY]]);
+      return this.identify(found);
     } catch (error) {
       await this.discard();
-      if (isConflict(error)) return "in_progress";
       throw error;
     }
-    if (found?.fingerprint !== fingerprint) {
-      await this.discard();
-      return found ? "fingerprint_mismatch" : "in_progress";
-    }
-    await transaction.rollback();
-    const response = JSON.parse(found.response);
-    await this.#complete(response, found.unsent);
-    return response;
+  }
+  /** @param {{ id: string, location: string }} found The transaction and its table, as the database names them. */
+  identify({ id, location }) {
+    this.#transactionId = id;
+    this.sender = keepSwept(this.table, location);
   }
   /**
-   * Ends the attempt, also if it throws. Returns false if the cluster has refused the response.
-   * @param {Stored} response
-   * @param {Message[]} messages
-   * @returns {Promise<boolean>}
+   * Ends the transaction, also if it throws.
+   * @param {Stored} _response
+   * @param {Message[]} messages Each names its account.
+   * @param {{ kind: "new" | "taken", row: unknown[] }} [receipt]
+   * @returns {Promise<void>}
    */
-  async commit(response, messages) {
-    const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: crypto.randomUUID() }))) : null;
+  async commit(_response, messages, receipt) {
+    const { transaction } = this;
+    for (const { account } of messages) transaction.recipients.add(String(account));
+    const values2 = [...receipt?.row ?? [], ...messages.flatMap(rowOf)];
+    const last = values2.length > 0 ? [store(receipt?.kind, messages.length), [...values2, this.#transactionId]] : void 0;
     try {
-      await this.transaction.unbind();
-      await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
-      this.#isCommitting = true;
-      await this.transaction.commit();
-      if (!this.transaction.pooled) await this.#confirmCommit();
+      await transaction.commitGuarded(last, () => this.#isCommitting = true);
+      if (!transaction.pooled) await this.#confirmCommit();
     } catch (error) {
       await this.discard();
       throw withAdvice(error);
     }
-    return await this.#complete(response, unsent);
+    if (transaction.recipients.size === 0) return;
+    if (this.sender) return this.sender.noteCommit();
+    await Promise.allSettled([...transaction.recipients].map((account) => sendEvents(this.table, { account })));
   }
   /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't report that. So this checks the transaction's status. */
   async #confirmCommit() {
-    const [outcome] = await runAlone(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
+    const [outcome] = await runAlone(this.table, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
     if (outcome?.status !== "aborted") return;
     this.#isCommitting = false;
     throw new Error("the transaction was rolled back: await all queries before you answer, and let database pass its errors on");
@@ -2982,29 +3198,100 @@ var Receipt = class {
   mayBeCommitted(error) {
     return this.#isCommitting && /^(08|57|$)/.test(stateOf(error) ?? "");
   }
-  /** Rolls back and frees the key. A retry asks the database whether the work is done. */
   async discard() {
     await this.transaction.rollback();
+  }
+};
+
+// src/receipts/receipt.js
+function stopwatch() {
+  const [steady, wall] = [performance.now(), Date.now()];
+  return () => Math.max(performance.now() - steady, Date.now() - wall);
+}
+__name(stopwatch, "stopwatch");
+var bare = /* @__PURE__ */ __name((key) => key.startsWith('"') ? key.slice(1, -1).replace(/\\(.)/g, "$1") : key, "bare");
+var Receipt = class extends Work {
+  static {
+    __name(this, "Receipt");
+  }
+  #held;
+  #options;
+  #names;
+  #row;
+  #ageMs;
+  /** @type {"new" | "taken"} Whether the row is yet to be inserted. */
+  #kind = "taken";
+  /**
+   * @param {Table} table
+   * @param {HeldKey} held
+   * @param {string} scope
+   * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} options
+   * @param {() => number} ageMs The time since before the key was begun.
+   */
+  constructor(table, held, scope, options, ageMs) {
+    super(table);
+    this.#held = held;
+    this.#options = options;
+    this.#names = [scope, held.names.account, bare(held.names.key)];
+    this.#row = [...this.#names, options.fingerprint, Math.ceil(options.ttl_ms / 1e3)];
+    this.#ageMs = ageMs;
+  }
+  /**
+   * The attempt has ended unless nothing is found. Then the work is to be done, in the open transaction.
+   * @returns {Promise<Stored | "fingerprint_mismatch" | "in_progress" | undefined>}
+   */
+  async open() {
+    const { fingerprint, lease_ms: leaseMs } = this.#options;
+    let found;
+    try {
+      const taken = await this.#take();
+      if (taken) this.identify(taken);
+      if (taken && (this.#ageMs() < leaseMs || await this.#held.confirm(leaseMs))) return void 0;
+      if (!taken) [found] = await this.transaction.rows(READ, this.#names);
+    } catch (error) {
+      await this.discard();
+      if (isConflict(error)) return "in_progress";
+      throw error;
+    }
+    if (found?.fingerprint !== fingerprint) {
+      await this.discard();
+      return found ? "fingerprint_mismatch" : "in_progress";
+    }
+    await this.transaction.rollback();
+    const response = JSON.parse(found.response);
+    await this.complete(response);
+    return response;
+  }
+  /** @returns {Promise<{ id: string, location: string } | undefined>} It is missing if the key has a receipt, or another attempt. */
+  async #take() {
+    const { transaction } = this;
+    const row = [...this.#row, JSON.stringify(notKept(500))];
+    if (typeof transaction.database === "function") return (await transaction.beginGuarded([[TAKE, row]]))[0][0];
+    const [[lock], [found]] = await transaction.beginGuarded([[TAKE_LOCK, this.#names], [LOOK_UP, this.#names]]);
+    if (lock.isolation !== "read committed") return (await transaction.rows(TAKE, row))[0];
+    this.#kind = "new";
+    return lock.taken && !found ? lock : void 0;
+  }
+  /**
+   * If it throws, the attempt has ended. Otherwise `complete` must follow.
+   * @param {Stored} response
+   * @param {Message[]} messages
+   */
+  async commit(response, messages) {
+    await super.commit(response, messages, { kind: this.#kind, row: [...this.#row, JSON.stringify(response)] });
+  }
+  /** Rolls back and frees the key. A retry asks the database whether the work is done. */
+  async discard() {
+    await super.discard();
     await this.#held.abandon();
   }
   /**
+   * Tells the cluster. If that fails, a retry finds the response in the receipt.
    * @param {Stored} response
-   * @param {string | null} unsent
-   * @returns {Promise<boolean>}
+   * @returns {Promise<boolean>} It is false if the cluster has refused the response.
    */
-  async #complete(response, unsent) {
-    const messages = JSON.parse(unsent ?? "[]");
-    try {
-      const { isKept: isKept2, refused: refused2 } = await this.#held.complete(response, messages).catch(async (error) => {
-        if (!(error instanceof Refused) || isFenced(error) || messages.length === 0) throw error;
-        console.error(`onceward: the events of the idempotency key ${JSON.stringify(this.#held.names.key)} stay in its receipt: ${error.message}`);
-        return { ...await this.#held.complete(response, []), refused: messages };
-      });
-      if (unsent && refused2.length < messages.length) await markSent(this.#database, markOf(this.#names, unsent, refused2));
-      return isKept2;
-    } catch {
-      return true;
-    }
+  complete(response) {
+    return this.#held.complete(response, []).catch(() => true);
   }
 };
 
@@ -3310,16 +3597,16 @@ __name(reserve, "reserve");
 var origins = shared("origins", /* @__PURE__ */ new WeakMap());
 var keyHeaders = shared("keyHeaders", /* @__PURE__ */ new Set(["idempotency-key"]));
 var originOf = /* @__PURE__ */ __name((request) => origins.get(request) ?? request, "originOf");
-function recognize(request) {
+function recognize2(request) {
   const current = currentRequest?.getStore();
   if (current === void 0 || current === request || origins.has(request)) return request;
   const identity = /* @__PURE__ */ __name(({ method, url, headers }) => JSON.stringify([method, url, ...[...keyHeaders].map((name) => headers.get(name))]), "identity");
   if (identity(current) === identity(request)) origins.set(request, originOf(current));
   return request;
 }
-__name(recognize, "recognize");
+__name(recognize2, "recognize");
 function recognizeContext(context) {
-  if (!origins.has(context)) origins.set(context, originOf(recognize(context.req.raw)));
+  if (!origins.has(context)) origins.set(context, originOf(recognize2(context.req.raw)));
   if (!origins.has(context.req.raw)) origins.set(context.req.raw, originOf(context));
   return context;
 }
@@ -3577,8 +3864,9 @@ __name(replay, "replay");
 // src/middleware/attempt.js
 var REDIRECTS2 = [307, 308];
 var NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
-var CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1e3);
-var COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
+var AGAIN = ": send it again with the same Idempotency-Key";
+var conflict = /* @__PURE__ */ __name((advice2) => problem(409, "in_progress", `the request met another one, and was rolled back${advice2}`, 1e3), "conflict");
+var commitUnknown = /* @__PURE__ */ __name((advice2) => problem(504, "outcome_unknown", `the request may or may not have been committed${advice2}`), "commitUnknown");
 function thrownSuccess() {
   console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
   return HANDLER_FAILED;
@@ -3591,6 +3879,7 @@ var RunningAttempt = class {
   static {
     __name(this, "RunningAttempt");
   }
+  /** @type {HeldKey | undefined} */
   #held;
   #options;
   #route;
@@ -3611,20 +3900,24 @@ var RunningAttempt = class {
   ended = this.#ending.promise;
   /**
    * @param {object} request
-   * @param {HeldKey} held
+   * @param {HeldKey | string | undefined} held The key, or for a request without one its account.
    * @param {Options} options
    * @param {string} route The method and the path.
-   * @param {Receipt} [receipt] It is open.
+   * @param {Work} [receipt] It is open.
    */
   constructor(request, held, options, route, receipt) {
-    this.account = held.names.account;
-    this.key = held.names.key;
-    this.token = held.names.token;
+    this.#held = typeof held === "object" ? held : void 0;
+    const names = (
+      /** @type {HeldKey["names"]} */
+      this.#held?.names ?? { account: held }
+    );
+    this.account = names.account;
+    this.key = names.key;
+    this.token = names.token;
     Object.defineProperty(this, "transaction", { enumerable: true, get: /* @__PURE__ */ __name(() => this.#requestTransaction(), "get") });
-    this.#held = held;
     this.#options = options;
     this.#route = route;
-    this.#stopRenewing = held.renew(options.leaseMs, RENEW_MAX_MS);
+    this.#stopRenewing = this.#held?.renew(options.leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
     this.hasReceipt = receipt !== void 0;
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], void 0), RENEW_MAX_MS);
@@ -3639,9 +3932,12 @@ var RunningAttempt = class {
     return this.#receipt?.transaction.binding;
   }
   /** @type {Attempt["publish"]} */
-  publish(eventType, payload) {
+  publish(eventType, payload, options) {
     if (this.#hasEnded) throw new Error("the response of this attempt is already stored; publish events before the handler answers");
-    this.#outbox.add(eventType, payload);
+    const account = options && "account" in options ? options.account : this.account;
+    withDefaults(options, { account });
+    if (!this.#receipt && String(account) !== this.account) throw new TypeError("an event for another account needs the option database");
+    this.#outbox.add(eventType, payload, account);
   }
   release() {
     this.#isReleased = true;
@@ -3666,7 +3962,7 @@ var RunningAttempt = class {
     if (this.#isReleasedOnFailure && status >= 400) this.release();
     const hasFailed = this.#receipt !== void 0 && (this.#isKept ? status >= 500 : status >= 400 || this.error !== void 0);
     const didNothing = this.#isReleased || REDIRECTS2.includes(status) || this.#options.frees.includes(status) && !this.#isKept;
-    if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
+    if (this.#held && !didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
     const frees = hasFailed || didNothing;
     if (this.#outbox.messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
@@ -3677,32 +3973,37 @@ var RunningAttempt = class {
         const reply = await this.#end(this.#receipt, frees ? void 0 : toStored(status, headers, body));
         return reply ?? (hasFailed && status < 400 && !this.#isReleased ? thrownSuccess() : void 0);
       }
-      await (frees ? this.#held.abandon() : this.#held.complete(toStored(status, headers, body), this.#outbox.messages));
+      await (frees ? this.#held?.abandon() : this.#held?.complete(toStored(status, headers, body), this.#outbox.messages));
       return void 0;
     } catch (error) {
       if (isFenced(error)) return IN_PROGRESS;
       console.warn(`onceward: the response of the idempotency key ${JSON.stringify(this.key)} is not stored yet: ${error}`);
       return NOT_STORED;
     } finally {
-      this.#stopRenewing();
+      this.#stopRenewing?.();
       clearTimeout(this.#timeout);
       this.#ending.resolve();
     }
   }
   /**
-   * @param {Receipt} receipt
+   * @param {Work} receipt
    * @param {Stored | undefined} response Without one, the transaction is rolled back.
    * @returns {Promise<Reply | undefined>}
    */
   async #end(receipt, response) {
+    const advice2 = this.#held ? AGAIN : "";
     try {
       await (response ? receipt.commit(response, this.#outbox.messages) : receipt.discard());
-      return !response && (receipt.transaction.pooled?.hasConflict || isConflict(this.error)) ? CONFLICT : void 0;
     } catch (error) {
-      if (isConflict(error)) return CONFLICT;
-      console.error(`onceward: the commit of the idempotency key ${JSON.stringify(this.key)} has failed: ${error}`);
-      return receipt.mayBeCommitted(error) ? COMMIT_UNKNOWN : HANDLER_FAILED;
+      if (isConflict(error)) return conflict(advice2);
+      console.error(`onceward: the commit of ${this.#held ? `the idempotency key ${JSON.stringify(this.key)}` : this.#route} has failed: ${error}`);
+      return receipt.mayBeCommitted(error) ? commitUnknown(advice2) : HANDLER_FAILED;
     }
+    if (!response) return receipt.transaction.pooled?.hasConflict || isConflict(this.error) ? conflict(advice2) : void 0;
+    if (!(receipt instanceof Receipt)) return void 0;
+    if (receipt.sender) receipt.sender.completeSoon(() => receipt.complete(response));
+    else await receipt.complete(response);
+    return void 0;
   }
 };
 
@@ -3742,11 +4043,11 @@ var TYPES = {
 function writeResult(result, serializer) {
   let isTyped = false;
   function tag(key, value) {
-    for (const [name, [is, write2]] of Object.entries(TYPES)) {
+    for (const [name, [is, write]] of Object.entries(TYPES)) {
       const found = [this[key], value].slice(name === "Object" ? 1 : 0).find(is);
       if (found === void 0) continue;
       isTyped = true;
-      return { $type: name, value: write2(found) };
+      return { $type: name, value: write(found) };
     }
     return value;
   }
@@ -3926,6 +4227,7 @@ var DEFAULTS = {
   maxBodyBytes: 1 << 20,
   database: void 0
 };
+var WITH_DATABASE = { ...DEFAULTS, required: true, leaseMs: 5e3 };
 var comparable = /* @__PURE__ */ __name((options) => ({
   ...options,
   account: void 0,
@@ -3936,6 +4238,7 @@ var comparable = /* @__PURE__ */ __name((options) => ({
   frees: [...new Set(options.frees)].sort().join()
 }), "comparable");
 var routeOf = /* @__PURE__ */ __name(({ method, target }) => `${method} ${target.split("?")[0]}`, "routeOf");
+var MISSING = invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
 var REFUSALS = {
   in_progress: IN_PROGRESS,
   indeterminate: problem(409, "indeterminate", "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, and a person must decide"),
@@ -3956,7 +4259,7 @@ var KeyHandler = class {
    */
   constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
-    this.#options = withDefaults(options, DEFAULTS);
+    this.#options = withDefaults(options, options?.database ? WITH_DATABASE : DEFAULTS);
     const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope, keyHeader } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
     expectType(this.#options, "function", ["when", "fingerprint"]);
@@ -3969,10 +4272,6 @@ var KeyHandler = class {
     if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
     if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
     this.#options.onLeaseExpiry = leaseExpiryOf(options);
-    if (options.database) {
-      if (options.required === false) throw new RangeError("with database, a key is required, because only its attempt has a transaction");
-      this.#options.required = true;
-    }
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 36e5)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1e3 && ttlMs <= 31536e6)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
     this.#fingerprinter = new Fingerprinter(scope, this.#options.fingerprint);
@@ -3985,7 +4284,7 @@ var KeyHandler = class {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   begin(request, incoming) {
-    if (this.#options.database && !this.#hasSeenRequest) keepSwept(this.#nodes, this.#options.database);
+    if (this.#options.database && !this.#hasSeenRequest) keepSwept({ nodes: this.#nodes, database: this.#options.database });
     this.#hasSeenRequest = true;
     const begun = this.#begin(request, incoming).then(
       async (outcome) => {
@@ -4008,11 +4307,12 @@ var KeyHandler = class {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   async #begin(request, incoming) {
-    const { required, when } = this.#options;
+    const { required, when, database } = this.#options;
     const outer = attemptOf(request);
-    const isKeyed = outer !== void 0 || required || incoming.header(this.keyHeader) !== void 0;
-    if (SAFE_METHODS.includes(incoming.method) || !isKeyed || !await when(request)) return void 0;
-    if (outer === void 0) return await this.#take(request, incoming);
+    const isKeyed = outer?.key !== void 0 || required || incoming.header(this.keyHeader) !== void 0;
+    if (SAFE_METHODS.includes(incoming.method) || !(isKeyed || database) || !await when(request)) return void 0;
+    if (outer === void 0) return await (isKeyed ? this.#take(request, incoming) : this.#transact(request, incoming));
+    if (outer.key === void 0 && required && incoming.header(this.keyHeader) === void 0) return MISSING;
     try {
       return void await this.#checkAgainst(outer, request, incoming);
     } catch (error) {
@@ -4055,10 +4355,30 @@ var KeyHandler = class {
     if (response.status === 200) return replay(response.json.response, incoming.header("origin"));
     if (response.status !== 201) return refused(response) ?? this.#notBegun(refusal(response));
     const held = new HeldKey(this.#nodes, names, response.json.token, deadlineMs);
-    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), begin2);
-    const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
+    const receipt = database && new Receipt({ nodes: this.#nodes, database }, held, String(scope ?? ""), begin2, ageMs);
+    const found = await receipt?.open().catch((error) => this.#notBegun(error));
     if (found === void 0) return new RunningAttempt(request, held, this.#options, routeOf(incoming), receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
+  }
+  /**
+   * Gives a request without a key its transaction. That needs no node.
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @returns {Promise<RunningAttempt | Reply>}
+   */
+  async #transact(request, incoming) {
+    const account = nameOf(await this.#options.account(request), "account");
+    const work = new Work({ nodes: this.#nodes, database: (
+      /** @type {Source} */
+      this.#options.database
+    ) });
+    try {
+      await work.open();
+    } catch (error) {
+      this.#log(`a transaction can't begin: ${error}`);
+      return unavailable("the request can't be handled now");
+    }
+    return new RunningAttempt(request, account, this.#options, routeOf(incoming), work);
   }
   /**
    * @param {R} request
@@ -4068,7 +4388,7 @@ var KeyHandler = class {
   async #names(request, { header, isRepeated }) {
     const { account: accountOf } = this.#options;
     const given = header(this.keyHeader);
-    if (given === void 0) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
+    if (given === void 0) return MISSING;
     if (isRepeated?.(this.keyHeader) || isJoined(given)) return invalid("the request has more than one Idempotency-Key");
     const key = textOf(fromLatin1(given));
     if (key === void 0) return invalid("Idempotency-Key must be UTF-8");
@@ -4237,7 +4557,7 @@ async function begin(keyHandler, request, raw) {
     },
     watchUnparsed: /* @__PURE__ */ __name((onRead) => watchReads(request, isUnread ? PARSED : [], onRead), "watchUnparsed")
   });
-  if (!(begun instanceof RunningAttempt)) return begun;
+  if (!(begun instanceof RunningAttempt) || begun.key === void 0) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
     begun.release();
     await waive(request);
@@ -4304,7 +4624,7 @@ function hideHangUp(response, { onLeave, onBreak }) {
   }
   let isHidden = true;
   const withheld = [];
-  const later = /* @__PURE__ */ __name((event) => void (isHidden ? withheld.push(event) : event()), "later");
+  const later = /* @__PURE__ */ __name((event2) => void (isHidden ? withheld.push(event2) : event2()), "later");
   const standIn = standInFor(socket, () => isHidden, onBreak);
   for (const name of ["destroyed", "closed"]) mask(response, name, (real2) => real2 && !isHidden);
   mask(request, "aborted", (real2) => real2 && !(isHidden && socket.destroyed));
@@ -4335,7 +4655,7 @@ function hideHangUp(response, { onLeave, onBreak }) {
   return () => {
     isHidden = false;
     if (socket.emit === withhold) socket.emit = emitOnSocket;
-    queueMicrotask(() => withheld.splice(0).forEach((event) => event()));
+    queueMicrotask(() => withheld.splice(0).forEach((event2) => event2()));
   };
 }
 __name(hideHangUp, "hideHangUp");
@@ -4386,7 +4706,7 @@ function hold(response, attempt, earlier) {
   let head;
   const chunks = [];
   let length = 0;
-  let hasEnded = false;
+  let hasEnded2 = false;
   let silence;
   let hasLeft = false;
   const reveal = hideHangUp(response, {
@@ -4396,7 +4716,7 @@ function hold(response, attempt, earlier) {
     },
     onBreak: /* @__PURE__ */ __name(() => finish(false), "onBreak")
   });
-  async function store2(isWhole) {
+  async function store3(isWhole) {
     if (state !== "collecting") return;
     state = "storing";
     clearTimeout(silence);
@@ -4414,14 +4734,14 @@ function hold(response, attempt, earlier) {
       setHead(response, reply, earlier);
       original.end.call(response, reply.body);
       state = "replaced";
-    } else if (hasEnded) {
+    } else if (hasEnded2) {
       original.end.call(response, Buffer.concat(chunks));
     } else if (original.write.call(response, Buffer.concat(chunks))) {
       response.emit("drain");
     }
   }
-  __name(store2, "store");
-  const finish = /* @__PURE__ */ __name((isWhole) => void store2(isWhole).catch((error) => response.destroy(error)), "finish");
+  __name(store3, "store");
+  const finish = /* @__PURE__ */ __name((isWhole) => void store3(isWhole).catch((error) => response.destroy(error)), "finish");
   function watchSilence() {
     clearTimeout(silence);
     if (state !== "collecting" || !hasLeft) return;
@@ -4430,7 +4750,7 @@ function hold(response, attempt, earlier) {
   __name(watchSilence, "watchSilence");
   function collect(chunk, encoding) {
     if (head === void 0) response.writeHead(response.statusCode);
-    if (hasEnded || state === "replaced" || !chunk || typeof chunk === "function") return;
+    if (hasEnded2 || state === "replaced" || !chunk || typeof chunk === "function") return;
     const bytes2 = Buffer.from(
       /** @type {string} */
       chunk,
@@ -4461,7 +4781,7 @@ function hold(response, attempt, earlier) {
     end(...args) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") response.once("finish", args.at(-1));
-      hasEnded = true;
+      hasEnded2 = true;
       finish(length <= BODY_BYTES_MAX);
       return response;
     }
@@ -4470,7 +4790,7 @@ function hold(response, attempt, earlier) {
     Reflect.set(response, name, (...args) => (state === "released" ? original : held)[name].apply(response, args));
   }
   Object.defineProperty(response, "headersSent", { configurable: true, get: /* @__PURE__ */ __name(() => head !== void 0, "get") });
-  Object.defineProperty(response, "writableEnded", { configurable: true, get: /* @__PURE__ */ __name(() => hasEnded, "get") });
+  Object.defineProperty(response, "writableEnded", { configurable: true, get: /* @__PURE__ */ __name(() => hasEnded2, "get") });
 }
 __name(hold, "hold");
 function setHeaders(response, headers) {
@@ -5086,7 +5406,7 @@ __name(incomingOf, "incomingOf");
 async function run2(attempt, request, handle, earlier) {
   Object.defineProperty(request, "signal", { configurable: true, value: new AbortController().signal });
   try {
-    request.headers.set("accept-encoding", "identity");
+    if (attempt.key !== void 0) request.headers.set("accept-encoding", "identity");
   } catch {
   }
   let response, body;
@@ -5136,15 +5456,15 @@ async function read(body, bytesMax) {
 __name(read, "read");
 
 // fetch.js
-var attemptOf2 = /* @__PURE__ */ __name((request) => attemptOf(recognize(request)), "attemptOf");
-var costOf2 = /* @__PURE__ */ __name((request) => costOf(recognize(request)), "costOf");
+var attemptOf2 = /* @__PURE__ */ __name((request) => attemptOf(recognize2(request)), "attemptOf");
+var costOf2 = /* @__PURE__ */ __name((request) => costOf(recognize2(request)), "costOf");
 function rateLimit3(onceward, limit, options) {
   if (options?.key === void 0 && !nodesOf(onceward).proxies) {
     throw new TypeError("a Request has no client address: give the limit a function key, or name the proxies in front of the app in the client's option proxies or in ONCEWARD_PROXIES");
   }
   const limiter = new Limiter(onceward, limit, options, rateLimit3);
   return (handler) => async (request, ...rest) => {
-    const verdict = await limiter.admit(recognize(request));
+    const verdict = await limiter.admit(recognize2(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch2(request, verdict, () => handler(request, ...rest));
   };
 }
@@ -5152,7 +5472,7 @@ __name(rateLimit3, "rateLimit");
 function idempotency3(onceward, options) {
   const keyHandler = new KeyHandler(onceward, options);
   return (handler) => (request, ...rest) => {
-    const responded = once(keyHandler, recognize(request), () => handler(request, ...rest));
+    const responded = once(keyHandler, recognize2(request), () => handler(request, ...rest));
     const context = (
       /** @type {any[]} */
       rest.find((argument) => typeof argument?.waitUntil === "function")
@@ -5373,10 +5693,10 @@ async function once3(nodes, given, work, options) {
   if (response.json.code === "in_progress") throw new Unavailable(STILL_HELD);
   if (response.status !== 201) throw refusal(response);
   const held = new HeldKey(nodes, names, response.json.token, deadlineMs);
-  const receipt = database && new Receipt(nodes, database, held, "", begin2);
+  const receipt = database && new Receipt({ nodes, database }, held, "", begin2, ageMs);
   const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
-    const found = await receipt?.open(ageMs);
+    const found = await receipt?.open();
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
     if (found === "fingerprint_mismatch") throw new Refused({ status: 422, code: found, detail: "the key was used for another request" });
     if (found) return replay2(found, serializer);
@@ -5393,7 +5713,7 @@ async function once3(nodes, given, work, options) {
     } finally {
       receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
     }
-    return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []).then(({ isKept: isKept2 }) => isKept2), result, serializer), replayed: false };
+    return { value: await store2((stored) => receipt?.commit(stored, []).then(() => receipt.complete(stored)) ?? held.complete(stored, []), result, serializer), replayed: false };
   } finally {
     stopRenewing();
   }
@@ -5404,7 +5724,7 @@ function replay2(stored, serializer) {
   return { value: readResult(stored, serializer), replayed: true };
 }
 __name(replay2, "replay");
-async function store(complete, result, serializer) {
+async function store2(complete, result, serializer) {
   let stored, value, failure;
   try {
     stored = writeResult(result, serializer);
@@ -5420,7 +5740,7 @@ async function store(complete, result, serializer) {
   if (failure || !isKept2) throw failure ?? new ResultNotKept(result);
   return value;
 }
-__name(store, "store");
+__name(store2, "store");
 var hasParameter = /* @__PURE__ */ __name((work) => work.length > 0 || !/^[^(=]*\(\s*\)/.test(String(work)), "hasParameter");
 
 // src/once/webhooks.js
@@ -5435,9 +5755,10 @@ async function handleWebhook(nodes, sender, { secret: secret2, headers, body, le
     throw new TypeError("the body must be the raw bytes of the request, because they are what is signed");
   }
   const bytes2 = typeof body === "string" ? utf8(body) : new Uint8Array(body);
-  const key = await verifiedId(await Promise.all([secret2].flat().map(keyOf)), headers, bytes2);
-  const event = JSON.parse(new TextDecoder().decode(bytes2));
-  const work = /* @__PURE__ */ __name(async () => void await handler(event), "work");
+  const given = inLowerCase(headers);
+  const key = await verifiedId(await Promise.all([secret2].flat().map(keyOf)), given, bytes2);
+  const event2 = JSON.parse(new TextDecoder().decode(bytes2));
+  const work = /* @__PURE__ */ __name(async () => void await handler(event2, { id: key, type: given.get("onceward-event-type") }), "work");
   return !(await once3(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: /* @__PURE__ */ __name(() => true, "notDone"), ...ONCE_OPTIONS })).replayed;
 }
 __name(handleWebhook, "handleWebhook");
@@ -5455,11 +5776,15 @@ function keyOf(secret2) {
   return crypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
 }
 __name(keyOf, "keyOf");
-async function verifiedId(keys, headers, body) {
+function inLowerCase(headers) {
   const given = /* @__PURE__ */ new Map();
   const note = /* @__PURE__ */ __name((value, name) => void given.set(name.toLowerCase(), String(value ?? "")), "note");
   if (typeof headers.forEach === "function") headers.forEach(note);
   else for (const [name, value] of Object.entries(headers)) note(value, name);
+  return given;
+}
+__name(inLowerCase, "inLowerCase");
+async function verifiedId(keys, given, body) {
   const prefix = given.has("webhook-id") ? "webhook" : "svix";
   const [id, timestamp, list] = ["id", "timestamp", "signature"].map((name) => given.get(`${prefix}-${name}`) ?? "");
   if (!id || !list || !/^\d+$/.test(timestamp)) throw new Unverified("the request lacks webhook-id, webhook-timestamp or webhook-signature");
@@ -5579,9 +5904,14 @@ var Onceward = class {
   constructor(nodes, options = {}) {
     this.#nodes = new Nodes(nodes, options, new Leaders());
     nodesOfClients.set(this, this.#nodes);
+    if (options.database !== void 0) keepSwept({ nodes: this.#nodes, database: checkDatabase(options.database) });
   }
-  close() {
-    stopSweeping(this.#nodes);
+  async close() {
+    const sending = stopSweeping(this.#nodes);
+    if (sending.length > 0) {
+      const deadline = new Promise((resolve) => setTimeout(resolve, this.#nodes.deadlineMs).unref());
+      await Promise.race([Promise.all(sending), deadline]);
+    }
     this.#nodes.close();
   }
   clientAddress(request) {
@@ -5626,15 +5956,24 @@ var Onceward = class {
   async onceOutcome(account, key, work, options = {}) {
     return await once3(this.#nodes, { account, key }, work, options);
   }
-  async sweep(database) {
-    return await sweep(this.#nodes, database);
+  async sweep(database = this.#nodes.database) {
+    return await sweep({ nodes: this.#nodes, database: checkDatabase(database) });
+  }
+  async unsentAgeMs(database = this.#nodes.database) {
+    return await unsentAgeMs({ nodes: this.#nodes, database: checkDatabase(database) });
   }
   async handleWebhook(sender, webhook, handler) {
     return await handleWebhook(this.#nodes, sender, webhook, handler);
   }
-  async publish(app, eventType, payload, eventId = crypto.randomUUID()) {
+  async publish(app, eventType, payload, options = {}) {
+    const given = typeof options === "object" && options !== null ? options : { eventId: options };
+    const { eventId, transaction } = withDefaults(given, { eventId: crypto.randomUUID(), transaction: void 0 });
+    if ("transaction" in given) {
+      await publishIn(this.#nodes, transaction, { account: app, eventType, payload, eventId: asName(eventId) });
+      return asName(eventId);
+    }
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer = await this.#nodes.request(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
+    const answer = await this.#nodes.request(new Call("POST", path, withApplication({ eventType, eventId: asName(eventId), payload }, String(app)), app));
     if (answer.status !== 202) throw refusal(answer);
     return answer.json.id;
   }
@@ -5689,7 +6028,7 @@ var Keys = class {
     return [201, { state: "started", token: this.#tokens.get(name) }];
   }
   /** @type {(call: string, body: Json, publish: (message: Json) => unknown) => Reply} */
-  end(call2, body, publish2) {
+  end(call2, body, publish) {
     if (call2 === "abandon" && body.attempt_id !== void 0) return this.#abandonById(body);
     const known = this.#records.get(nameOf2(body));
     if (!known || body.token !== this.#tokens.get(nameOf2(body))) return problem2(409, "fenced", "this token doesn't hold the key");
@@ -5698,7 +6037,7 @@ var Keys = class {
     else if (call2 === "abandon") this.delete(body);
     else if (!known.completion) {
       [known.completion, known.endsAt] = [body, import_node_perf_hooks.performance.now() + (known.begin.ttl_ms ?? 864e5)];
-      body.messages?.forEach(publish2);
+      body.messages?.forEach(publish);
     }
     return [200, { state: { abandon: "abandoned", complete: "completed" }[call2] }];
   }
@@ -6025,6 +6364,10 @@ var FakeNode = class {
       // The clients name the application in these messages, which creates it.
       "POST /v1/idempotency/(extend|abandon|complete)": /* @__PURE__ */ __name((name) => [keys.end(name, body, (message) => apps.add(body.account) && this.#publish(body.account, message)), ofKey(body)], "POST /v1/idempotency/(extend|abandon|complete)"),
       "DELETE /v1/idempotency/*/*": /* @__PURE__ */ __name((account, key) => [keys.delete({ account, key })], "DELETE /v1/idempotency/*/*"),
+      "POST /v1/messages": /* @__PURE__ */ __name(() => {
+        const results = [...body.messages].map((message) => apps.add(message.account) && this.#publish(message.account, message));
+        return [[200, { results: results.map(([status, result]) => ({ ...result, status })) }]];
+      }, "POST /v1/messages"),
       "POST /api/v1/app": /* @__PURE__ */ __name(() => {
         const id = body.uid ?? body.name;
         const status = apps.has(id) ? 200 : 201;
@@ -6044,10 +6387,10 @@ var FakeNode = class {
   }
   /** @type {(app: string, message: Json) => Reply} */
   #publish(app, { eventType, eventId, payload }) {
-    const [event, content] = [JSON.stringify([app, eventId ?? this.#events.size]), { eventType, payload }];
-    const known = this.#events.get(event) ?? { id: `msg_${this.#events.size + 1}`, content };
-    if (!this.#events.has(event)) this.messages.set(app, [...this.messages.get(app) ?? [], content]);
-    this.#events.set(event, known);
+    const [event2, content] = [JSON.stringify([app, eventId ?? this.#events.size]), { eventType, payload }];
+    const known = this.#events.get(event2) ?? { id: `msg_${this.#events.size + 1}`, content };
+    if (!this.#events.has(event2)) this.messages.set(app, [...this.messages.get(app) ?? [], content]);
+    this.#events.set(event2, known);
     return isSame(known.content, content) ? [202, { id: known.id }] : problem2(409, "conflict", "another message has this eventId");
   }
 };

@@ -22,11 +22,6 @@ import { hasTracing } from "./transport/tracing.js";
 
 /** @typedef {{ account: string, key: string, [field: string]: unknown }} Begin */
 
-/**
- * The outcome of a completion: whether the response was stored, and which messages the node has refused.
- * @typedef {{ isKept: boolean, refused: Message[] }} Completed
- */
-
 /** How long a step is retried in the background. By then, a shard that can have a leader has one. */
 export const BACKGROUND_MAX_MS = 60_000;
 /** How long the lease of a handler is renewed. After that, the key of one that hangs follows `onLeaseExpiry`. */
@@ -194,7 +189,7 @@ export class HeldKey {
    * Stores the response, and publishes the messages.
    * @param {Stored} stored
    * @param {Message[]} messages
-   * @returns {Promise<Completed>}
+   * @returns {Promise<boolean>} It is false if the node has refused the response.
    */
   complete(stored, messages) {
     return persist((deadlineMs) => this.#tryComplete(stored, messages, deadlineMs), this.#deadlineMs);
@@ -205,13 +200,13 @@ export class HeldKey {
    * @param {Stored} stored
    * @param {Message[]} all
    * @param {number} deadlineMs
-   * @returns {Promise<Completed>}
+   * @returns {Promise<boolean>}
    */
   async #tryComplete(stored, all, deadlineMs) {
     const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
     for (let isKept = true, messages = all; ; ) {
       const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
-      if (response.status === 200) return { isKept, refused: all.filter((message) => !messages.includes(message)) };
+      if (response.status === 200) return isKept;
       const error = refusal(response);
       const fields = Array.isArray(response.json.errors) ? response.json.errors.map(({ field }) => String(field)) : [];
       const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));

@@ -124,9 +124,9 @@ export class Nodes {
    * @param {Leaders} leaders
    */
   constructor(urls, options, leaders) {
-    const { token, tokenFile, ca, proxies, deadlineMs = 5_000, fetch, onFailOpen, ...others } = options;
+    const { token, tokenFile, ca, proxies, deadlineMs = 5_000, fetch, onFailOpen, database, ...others } = options;
     const [unknown] = Object.keys(others);
-    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, tokenFile, ca, proxies, deadlineMs, fetch, onFailOpen`);
+    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, tokenFile, ca, proxies, deadlineMs, fetch, onFailOpen, database`);
     if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
     if (fetch !== undefined && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     if (onFailOpen !== undefined && typeof onFailOpen !== "function") throw new TypeError("onFailOpen must be a function");
@@ -138,6 +138,7 @@ export class Nodes {
     this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     this.onFailOpen = onFailOpen;
+    this.database = database;
     /** The caller's `fetch` may add traces that the client can't see. */
     this.hasOwnFetch = fetch !== undefined;
     this.#leaders = leaders;

@@ -74,19 +74,20 @@ test("migrations can run at once, and beside a payment", async () => {
   await onceward.once(randomUUID(), "k", async () => void (await pool.query(`SET LOCAL lock_timeout = 1000; ${RECEIPTS_MIGRATION}`)), { database: pool });
 });
 
-test("events that are sent together are marked in few commits", async () => {
-  const [account, waiting] = [randomUUID(), []];
-  const together = async (url, init) => {
-    const answer = await fetch(url, init);
-    const body = await answer.text();
-    if (url.endsWith("complete") && answer.ok && waiting.length < 8) await new Promise((go) => waiting.push(go) === 8 && waiting.forEach((each) => each()));
-    return new Response(body, answer);
+test("a response doesn't wait for the cluster, and events that wait together travel in one call", async (t) => {
+  const [account, sizes, { promise: opened, resolve: open }] = [randomUUID(), [], Promise.withResolvers()];
+  const held = async (url, init) => {
+    if (url.endsWith("messages")) sizes.push(JSON.parse(init.body).messages.length);
+    if (!url.endsWith("begin")) await opened;
+    return await fetch(url, init);
   };
-  const keyed = idempotency(new Onceward(nodes, { fetch: together, deadlineMs: 100_000 }), { account: () => account, database: pool });
-  await Promise.all(Array(8).fill(keyed((request) => (attemptOf(request).publish("paid", { n: 1 }), new Response()))).map(post));
-  const marked = `xmin::text FROM onceward_receipts WHERE account = '${account}' AND unsent IS NULL`;
-  await waitUntil(async () => (await count(`SELECT ${marked}`)) === 8);
-  assert.ok((await count(`SELECT DISTINCT ${marked}`)) < 8);
+  const client = new Onceward(nodes, { fetch: held, deadlineMs: 100_000 });
+  t.after(() => client.close());
+  const handler = idempotency(client, { account: () => account, database: pool })((request) => (attemptOf(request).publish("paid", { n: 1 }), new Response()));
+  for (let n = 0; n < 8; n++) assert.equal((await post(handler)).status, 200);
+  open();
+  await waitUntil(async () => (await count(`SELECT FROM onceward_receipts WHERE account = '${account}' AND unsent IS NOT NULL`)) === 0);
+  assert.ok(Math.max(...sizes) >= 7, `${sizes}`);
 });
 
 test("a wrong function commits nothing", async (t) => {
@@ -151,7 +152,7 @@ test("a receipt on a pool keeps the response out of its statements' texts", asyn
       client.query = (...all) => (texts.push(all[0].text ?? all[0]), query.apply(client, all));
     });
     assert.equal(await pay((tx) => tx.query("SELECT 1").then(() => "it's $1 \\ private")), "it's $1 \\ private");
-    assert.deepEqual([texts.length, texts.join().includes("private")], [5, false]);
+    assert.deepEqual([texts.length, texts.join().includes("private")], [4, false]);
     await onceward.request("DELETE", `/v1/idempotency/trips/${key}`);
     assert.equal(await pay(assert.fail), "it's $1 \\ private");
     await database.end();

@@ -83,22 +83,22 @@ test("each tenant's schema is swept once a receipt has used it, until close", as
   assert.deepEqual([await events(ofClosed), await events(unused), lines], [0, 0, []]);
 });
 
-test("events that a completion can't publish stay in the receipt, and the response is stored", async (t) => {
+test("events that the cluster refuses stay in the table, and the response is stored", async (t) => {
   logged(t);
   for (const [change, left] of [[() => new Response(null, { status: 403 }), ["good", "bad"]], [(body) => body.replace('"bad"', '"no type!"'), ["bad"]]]) {
     async function refusing(url, init) {
-      if (url.endsWith("msg")) return new Response(null, { status: 403 });
       const changed = init.body?.includes('"bad"') ? change(init.body) : init.body;
       return typeof changed === "object" ? changed : await fetch(url, { ...init, body: changed });
     }
     const [onceward, account] = [client(t, { fetch: refusing }), randomUUID()];
     const handler = idempotency(onceward, { account: () => account, database: pool })((request) => (["good", "bad"].forEach((type) => attemptOf(request).publish(type, {})), new Response()));
     assert.equal((await handler(new Request("http://app", { method: "POST", headers: { "idempotency-key": "k" } }))).status, 200);
-    const unsent = async () => JSON.parse((await pool.query("SELECT unsent FROM onceward_receipts WHERE account = $1", [account])).rows[0].unsent);
+    await onceward.close();
+    const unsent = async () => (await pool.query("SELECT unsent FROM onceward_receipts WHERE account = $1 ORDER BY key", [account])).rows.flatMap((row) => JSON.parse(row.unsent) ?? []);
     await waitUntil(async () => (await unsent()).length === left.length);
     assert.deepEqual((await unsent()).map(({ eventType, application }) => application ?? eventType), left);
     assert.deepEqual([await events(account), (await (await onceward.request("GET", `/v1/idempotency/${account}/k`)).json()).state], [2 - left.length, "completed"]);
-    onceward.close();
+    await pool.query("DELETE FROM onceward_receipts WHERE account = $1", [account]);
   }
 });
 

@@ -155,6 +155,12 @@ class App(Process):
         with suppress(httpx.TransportError):
             return http.post(f"{self.url}/{path}?ref={ref}", headers=headers, timeout=timeout)
 
+    def write(self, ref, user, job=False, fail=False, timeout=100):
+        """Pays without a key, in the request or in a job that it starts."""
+        query = {"ref": ref} | {option: 1 for option, is_set in {"job": job, "fail": fail}.items() if is_set}
+        with suppress(httpx.TransportError):
+            return http.post(f"{self.url}/plain", params=query, headers={"x-user": user}, timeout=timeout)
+
     def retry(self, ref, **options):
         """Retries as a client does, while the outcome is open."""
         return until(lambda: None if is_open(answer := self.pay(ref, **options)) else answer)

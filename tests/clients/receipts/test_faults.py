@@ -58,6 +58,9 @@ def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, start
         assert onceward.request("POST", f"/api/v1/app/{account}/endpoint", endpoint).status_code in (201, 409)
     answers, disturbing = {str(number): [] for number in range(PAYMENTS)}, threading.Lock()
 
+    # The responses to the writes without a key.
+    plain = {}
+
     def send(number):
         own = answers[str(number)]
         own.append(random.choice(apps).pay(str(number), user=accounts[number % 7], sql=SLOW, timeout=2.5 + len(own)))
@@ -79,6 +82,9 @@ def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, start
         if number % FAULT_EVERY == FAULT_EVERY // 2:
             disturb(number // FAULT_EVERY)
         until(lambda: send(number) or number % 3)
+        if number % 2:
+            ref, app = f"plain {number}", random.choice(apps)
+            plain[ref] = app.write(ref, accounts[number % 7], job=number % 3 == 0, fail=number % 5 == 0, timeout=2.5)
 
     until(lambda: all(map(sweep, apps)))
     with ThreadPoolExecutor(24) as threads:
@@ -102,6 +108,9 @@ def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, start
             assert is_open(answer) or (answer.status_code, answer.json()) == (201, {"id": paid.get(ref), "ref": ref})
         if all(answer is not None and answer.status_code in (409, 503) for answer in own):
             assert ref not in paid
+    for ref, answer in plain.items():
+        assert ref not in paid if int(ref.split()[1]) % 5 == 0 else ref in paid or answer is None or answer.status_code != 201
+    assert plain.keys() & paid.keys()
     assert sorted((message["ref"], message["id"]) for account in accounts for message in messages(account)) == rows
     until(lambda: len(receiver.got) >= len(rows))
     assert sorted(receiver.got.values()) == rows

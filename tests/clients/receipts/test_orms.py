@@ -141,6 +141,10 @@ def test_no_statement_follows_the_end_of_its_transaction(postgres):
     subprocess.check_call(["node", "--test-force-exit", "late-statements.mjs"], **postgres("express").options("express"))
 
 
+def test_events_in_the_transactions_of_the_app(postgres):
+    subprocess.check_call(["node", "--test-force-exit", "outbox.mjs"], **postgres("express").options("express"))
+
+
 def test_an_app_sweeps_in_the_background(postgres):
     subprocess.check_call(["node", "sweeps.mjs"], **postgres("express").options("express"))
 

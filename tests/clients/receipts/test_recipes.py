@@ -53,7 +53,7 @@ def test_a_payment(site):
     headers = {"cookie": f"sessionid={session}", "idempotency-key": name()}
     answers = [http.post(f"{site.url}/pay", data={"amount": 42}, headers=headers).json() for _ in range(2)]
     until(lambda: not site.database.rows("SELECT 1 FROM onceward_receipts WHERE unsent IS NOT NULL"))
-    assert (answers, site.database.rows("SELECT amount FROM payments"), messages("2")) == ([{"id": 1}] * 2, [(42,)], [{"id": 1}])
+    assert (answers, site.database.rows("SELECT amount FROM payments"), messages("2")) == ([{"id": 1}] * 2, [(42,)], [PAID])
     assert site.database.manage("django", "sweep_receipts") == "events published: 0, receipts deleted: 0\n"
 
 

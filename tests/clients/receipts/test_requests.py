@@ -176,6 +176,7 @@ def test_the_sweep_deletes_what_has_expired_and_a_refused_event_blocks_no_other(
     until(lambda: app.sweep() and not app.database.rows(f"SELECT 1 FROM onceward_receipts WHERE key = '{ref}'"))
     until(lambda: record(ref, ref).get("code") == "not_found")
     app.retry(ref, path="brief")
+    until(lambda: len(messages(ref)) > 1)
     assert len(app.database.payments(ref)) == len(messages(ref)) == 2
     event = '[{"eventType": "late", "eventId": "1", "payload": {"ref": %d}}]'
     for number in (1, 2):

@@ -61,6 +61,10 @@ export class FakeNode {
       // The clients name the application in these messages, which creates it.
       "POST /v1/idempotency/(extend|abandon|complete)": (name) => [keys.end(name, body, (message) => apps.add(body.account) && this.#publish(body.account, message)), ofKey(body)],
       "DELETE /v1/idempotency/*/*": (account, key) => [keys.delete({ account, key })],
+      "POST /v1/messages": () => {
+        const results = [...body.messages].map((message) => apps.add(message.account) && this.#publish(message.account, message));
+        return [[200, { results: results.map(([status, result]) => ({ ...result, status })) }]];
+      },
       "POST /api/v1/app": () => {
         const id = body.uid ?? body.name;
         const status = apps.has(id) ? 200 : 201;

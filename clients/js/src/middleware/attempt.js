@@ -1,24 +1,29 @@
-// The attempt that holds the key of a request while its handler runs. This file knows no framework.
+// The attempt that holds the key of a request while its handler runs, or without a key only its transaction. This file knows no framework.
 
 import { isFenced, RENEW_MAX_MS } from "../attempts.js";
 import { shared } from "../copies.js";
 import { Outbox } from "../messages.js";
+import { withDefaults } from "../options.js";
 import { isConflict } from "../receipts/errors.js";
+import { Receipt } from "../receipts/receipt.js";
 import { originOf } from "./origins.js";
 import { HANDLER_FAILED, IN_PROGRESS, problem } from "./replies.js";
 import { toStored } from "./stored.js";
 
 /** @import { Attempt } from "../../index.js" */
 /** @import { HeldKey, Stored } from "../attempts.js" */
-/** @import { Receipt } from "../receipts/receipt.js" */
+/** @import { Work } from "../receipts/work.js" */
 /** @import { Options } from "./idempotency.js" */
 /** @import { HeaderList, Reply } from "./replies.js" */
 
 /** These statuses tell the client to send the same request, with the same key, to another URL. */
 const REDIRECTS = [307, 308];
 const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
-const CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1_000);
-const COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
+const AGAIN = ": send it again with the same Idempotency-Key";
+/** @type {(advice: string) => Reply} */
+const conflict = (advice) => problem(409, "in_progress", `the request met another one, and was rolled back${advice}`, 1_000);
+/** @type {(advice: string) => Reply} */
+const commitUnknown = (advice) => problem(504, "outcome_unknown", `the request may or may not have been committed${advice}`);
 
 /** @returns {Reply} A 500 that replaces a thrown redirect or success, because its work is rolled back. */
 export function thrownSuccess() {
@@ -37,6 +42,7 @@ export const attemptOf = (request) => attempts.get(originOf(request));
 
 /** @implements {Attempt} */
 export class RunningAttempt {
+  /** @type {HeldKey | undefined} */
   #held;
   #options;
   #route;
@@ -58,21 +64,22 @@ export class RunningAttempt {
 
   /**
    * @param {object} request
-   * @param {HeldKey} held
+   * @param {HeldKey | string | undefined} held The key, or for a request without one its account.
    * @param {Options} options
    * @param {string} route The method and the path.
-   * @param {Receipt} [receipt] It is open.
+   * @param {Work} [receipt] It is open.
    */
   constructor(request, held, options, route, receipt) {
-    this.account = held.names.account;
-    this.key = held.names.key;
-    this.token = held.names.token;
+    this.#held = typeof held === "object" ? held : undefined;
+    const names = /** @type {HeldKey["names"]} */ (this.#held?.names ?? { account: held });
+    this.account = names.account;
+    this.key = names.key;
+    this.token = names.token;
     // A getter of the class would be missing from `{ ...attempt }`.
     Object.defineProperty(this, "transaction", { enumerable: true, get: () => this.#requestTransaction() });
-    this.#held = held;
     this.#options = options;
     this.#route = route;
-    this.#stopRenewing = held.renew(options.leaseMs, RENEW_MAX_MS);
+    this.#stopRenewing = this.#held?.renew(options.leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
     this.hasReceipt = receipt !== undefined;
     // A handler that never responds must not keep its connection and its locks.
@@ -91,9 +98,13 @@ export class RunningAttempt {
   }
 
   /** @type {Attempt["publish"]} */
-  publish(eventType, payload) {
+  publish(eventType, payload, options) {
     if (this.#hasEnded) throw new Error("the response of this attempt is already stored; publish events before the handler answers");
-    this.#outbox.add(eventType, payload);
+    // An account that turns out to be undefined must not send the event to the caller.
+    const account = options && "account" in options ? options.account : this.account;
+    withDefaults(options, { account });
+    if (!this.#receipt && String(account) !== this.account) throw new TypeError("an event for another account needs the option database");
+    this.#outbox.add(eventType, payload, account);
   }
 
   release() {
@@ -124,7 +135,7 @@ export class RunningAttempt {
     const hasFailed = this.#receipt !== undefined && (this.#isKept ? status >= 500 : status >= 400 || this.error !== undefined);
     const didNothing = this.#isReleased || REDIRECTS.includes(status) || (this.#options.frees.includes(status) && !this.#isKept);
     // Most handlers that respond with 4xx have refused the request before their first query.
-    if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
+    if (this.#held && !didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
     const frees = hasFailed || didNothing;
     if (this.#outbox.messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
@@ -135,7 +146,7 @@ export class RunningAttempt {
         const reply = await this.#end(this.#receipt, frees ? undefined : toStored(status, headers, body));
         return reply ?? (hasFailed && status < 400 && !this.#isReleased ? thrownSuccess() : undefined);
       }
-      await (frees ? this.#held.abandon() : this.#held.complete(toStored(status, headers, body), this.#outbox.messages));
+      await (frees ? this.#held?.abandon() : this.#held?.complete(toStored(status, headers, body), this.#outbox.messages));
       return undefined;
     } catch (error) {
       // Another attempt took over, or a person settled the key. That response counts.
@@ -143,25 +154,31 @@ export class RunningAttempt {
       console.warn(`onceward: the response of the idempotency key ${JSON.stringify(this.key)} is not stored yet: ${error}`);
       return NOT_STORED;
     } finally {
-      this.#stopRenewing();
+      this.#stopRenewing?.();
       clearTimeout(this.#timeout);
       this.#ending.resolve();
     }
   }
 
   /**
-   * @param {Receipt} receipt
+   * @param {Work} receipt
    * @param {Stored | undefined} response Without one, the transaction is rolled back.
    * @returns {Promise<Reply | undefined>}
    */
   async #end(receipt, response) {
+    const advice = this.#held ? AGAIN : "";
     try {
       await (response ? receipt.commit(response, this.#outbox.messages) : receipt.discard());
-      return !response && (receipt.transaction.pooled?.hasConflict || isConflict(this.error)) ? CONFLICT : undefined;
     } catch (error) {
-      if (isConflict(error)) return CONFLICT;
-      console.error(`onceward: the commit of the idempotency key ${JSON.stringify(this.key)} has failed: ${error}`);
-      return receipt.mayBeCommitted(error) ? COMMIT_UNKNOWN : HANDLER_FAILED;
+      if (isConflict(error)) return conflict(advice);
+      console.error(`onceward: the commit of ${this.#held ? `the idempotency key ${JSON.stringify(this.key)}` : this.#route} has failed: ${error}`);
+      return receipt.mayBeCommitted(error) ? commitUnknown(advice) : HANDLER_FAILED;
     }
+    if (!response) return receipt.transaction.pooled?.hasConflict || isConflict(this.error) ? conflict(advice) : undefined;
+    if (!(receipt instanceof Receipt)) return undefined;
+    // The receipt is the truth, so the response needn't wait for the cluster.
+    if (receipt.sender) receipt.sender.completeSoon(() => receipt.complete(response));
+    else await receipt.complete(response);
+    return undefined;
   }
 }

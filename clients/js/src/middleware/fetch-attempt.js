@@ -42,7 +42,7 @@ export async function run(attempt, request, handle, earlier) {
   Object.defineProperty(request, "signal", { configurable: true, value: new AbortController().signal });
   try {
     // A retry may come from a client that reads no compressed responses.
-    request.headers.set("accept-encoding", "identity");
+    if (attempt.key !== undefined) request.headers.set("accept-encoding", "identity");
   } catch {
     // Some runtimes don't let the headers of a request change.
   }

@@ -8,6 +8,7 @@ import { withDefaults } from "../options.js";
 import { leaseExpiryOf } from "../receipts/options.js";
 import { Receipt, stopwatch } from "../receipts/receipt.js";
 import { keepSwept } from "../receipts/sweeper.js";
+import { Work } from "../receipts/work.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
 import { Fingerprinter } from "./fingerprint.js";
@@ -17,6 +18,7 @@ import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js"
 import { replay } from "./stored.js";
 
 /** @import { IdempotencyOptions, ReceiptOptions, Onceward } from "../../index.js" */
+/** @import { Source } from "../receipts/transaction.js" */
 /** @import { NodeResponse } from "../response.js" */
 
 /**
@@ -51,6 +53,8 @@ const DEFAULTS = {
   maxBodyBytes: 1 << 20,
   database: undefined,
 };
+/** A receipt keeps a second attempt out by itself, so a retry needn't wait long for a dead process. */
+const WITH_DATABASE = { ...DEFAULTS, required: true, leaseMs: 5_000 };
 
 /** @type {(options: Options) => Record<string, unknown>} Returns the options that two layers on one request must agree on, as values that `===` can compare. */
 const comparable = (options) => ({
@@ -65,6 +69,8 @@ const comparable = (options) => ({
 
 /** @type {(incoming: Incoming) => string} */
 const routeOf = ({ method, target }) => `${method} ${target.split("?")[0]}`;
+
+const MISSING = invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
 
 /** @type {Record<string, Reply>} */
 const REFUSALS = {
@@ -87,7 +93,7 @@ export class KeyHandler {
    */
   constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
-    this.#options = withDefaults(options, DEFAULTS);
+    this.#options = withDefaults(options, options?.database ? WITH_DATABASE : DEFAULTS);
     const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope, keyHeader } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
     expectType(this.#options, "function", ["when", "fingerprint"]);
@@ -101,10 +107,6 @@ export class KeyHandler {
     if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
     if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
     this.#options.onLeaseExpiry = leaseExpiryOf(options);
-    if (options.database) {
-      if (options.required === false) throw new RangeError("with database, a key is required, because only its attempt has a transaction");
-      this.#options.required = true;
-    }
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 3_600_000)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1_000 && ttlMs <= 31_536_000_000)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
     this.#fingerprinter = new Fingerprinter(scope, this.#options.fingerprint);
@@ -118,7 +120,7 @@ export class KeyHandler {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   begin(request, incoming) {
-    if (this.#options.database && !this.#hasSeenRequest) keepSwept(this.#nodes, this.#options.database);
+    if (this.#options.database && !this.#hasSeenRequest) keepSwept({ nodes: this.#nodes, database: this.#options.database });
     this.#hasSeenRequest = true;
     const begun = this.#begin(request, incoming).then(
       async (outcome) => {
@@ -141,11 +143,12 @@ export class KeyHandler {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   async #begin(request, incoming) {
-    const { required, when } = this.#options;
+    const { required, when, database } = this.#options;
     const outer = attemptOf(request);
-    const isKeyed = outer !== undefined || required || incoming.header(this.keyHeader) !== undefined;
-    if (SAFE_METHODS.includes(incoming.method) || !isKeyed || !(await when(request))) return undefined;
-    if (outer === undefined) return await this.#take(request, incoming);
+    const isKeyed = outer?.key !== undefined || required || incoming.header(this.keyHeader) !== undefined;
+    if (SAFE_METHODS.includes(incoming.method) || !(isKeyed || database) || !(await when(request))) return undefined;
+    if (outer === undefined) return await (isKeyed ? this.#take(request, incoming) : this.#transact(request, incoming));
+    if (outer.key === undefined && required && incoming.header(this.keyHeader) === undefined) return MISSING;
     try {
       return void (await this.#checkAgainst(outer, request, incoming));
     } catch (error) {
@@ -191,10 +194,28 @@ export class KeyHandler {
     if (response.status === 200) return replay(response.json.response, incoming.header("origin"));
     if (response.status !== 201) return refused(response) ?? this.#notBegun(refusal(response));
     const held = new HeldKey(this.#nodes, names, response.json.token, deadlineMs);
-    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), begin);
-    const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
+    const receipt = database && new Receipt({ nodes: this.#nodes, database }, held, String(scope ?? ""), begin, ageMs);
+    const found = await receipt?.open().catch((error) => this.#notBegun(error));
     if (found === undefined) return new RunningAttempt(request, held, this.#options, routeOf(incoming), receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
+  }
+
+  /**
+   * Gives a request without a key its transaction. That needs no node.
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @returns {Promise<RunningAttempt | Reply>}
+   */
+  async #transact(request, incoming) {
+    const account = nameOf(await this.#options.account(request), "account");
+    const work = new Work({ nodes: this.#nodes, database: /** @type {Source} */ (this.#options.database) });
+    try {
+      await work.open();
+    } catch (error) {
+      this.#log(`a transaction can't begin: ${error}`);
+      return unavailable("the request can't be handled now");
+    }
+    return new RunningAttempt(request, account, this.#options, routeOf(incoming), work);
   }
 
   /**
@@ -205,7 +226,7 @@ export class KeyHandler {
   async #names(request, { header, isRepeated }) {
     const { account: accountOf } = this.#options;
     const given = header(this.keyHeader);
-    if (given === undefined) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
+    if (given === undefined) return MISSING;
     if (isRepeated?.(this.keyHeader) || isJoined(given)) return invalid("the request has more than one Idempotency-Key");
     const key = textOf(fromLatin1(given));
     if (key === undefined) return invalid("Idempotency-Key must be UTF-8");

@@ -38,7 +38,7 @@ export async function begin(keyHandler, request, raw) {
     },
     watchUnparsed: (onRead) => watchReads(request, isUnread ? PARSED : [], onRead),
   });
-  if (!(begun instanceof RunningAttempt)) return begun;
+  if (!(begun instanceof RunningAttempt) || begun.key === undefined) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
     // The client has left, and Node has dropped the body that the handler would read. The retry brings it again.
     begun.release();

@@ -36,10 +36,10 @@ export async function once(nodes, given, work, options) {
   if (response.status !== 201) throw refusal(response);
 
   const held = new HeldKey(nodes, names, response.json.token, deadlineMs);
-  const receipt = database && new Receipt(nodes, database, held, "", begin);
+  const receipt = database && new Receipt({ nodes, database }, held, "", begin, ageMs);
   const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
-    const found = await receipt?.open(ageMs);
+    const found = await receipt?.open();
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
     if (found === "fingerprint_mismatch") throw new Refused({ status: 422, code: found, detail: "the key was used for another request" });
     if (found) return replay(found, serializer);
@@ -56,7 +56,7 @@ export async function once(nodes, given, work, options) {
     } finally {
       receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
     }
-    return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []).then(({ isKept }) => isKept), result, serializer), replayed: false };
+    return { value: await store((stored) => receipt?.commit(stored, []).then(() => receipt.complete(stored)) ?? held.complete(stored, []), result, serializer), replayed: false };
   } finally {
     stopRenewing();
   }

@@ -17,7 +17,7 @@ const ONCE_OPTIONS = /** @type {const} */ ({ ttlMs: 30 * 86_400_000, onLeaseExpi
  * @param {Nodes} nodes
  * @param {string} sender
  * @param {Webhook} webhook
- * @param {(event: any) => unknown} handler
+ * @param {(event: any, about: { id: string, type: string | undefined }) => unknown} handler
  * @returns {Promise<boolean>}
  */
 export async function handleWebhook(nodes, sender, { secret, headers, body, leaseMs, renewForMs = RENEW_MAX_MS, ...others }, handler) {
@@ -26,9 +26,10 @@ export async function handleWebhook(nodes, sender, { secret, headers, body, leas
     throw new TypeError("the body must be the raw bytes of the request, because they are what is signed");
   }
   const bytes = typeof body === "string" ? utf8(body) : new Uint8Array(body);
-  const key = await verifiedId(await Promise.all([secret].flat().map(keyOf)), headers, bytes);
+  const given = inLowerCase(headers);
+  const key = await verifiedId(await Promise.all([secret].flat().map(keyOf)), given, bytes);
   const event = JSON.parse(new TextDecoder().decode(bytes));
-  const work = async () => void (await handler(event));
+  const work = async () => void (await handler(event, { id: key, type: given.get("onceward-event-type") }));
   return !(await once(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: () => true, ...ONCE_OPTIONS })).replayed;
 }
 
@@ -48,18 +49,23 @@ function keyOf(secret) {
   return crypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
 }
 
-/**
- * @param {Awaited<ReturnType<typeof keyOf>>[]} keys
- * @param {Webhook["headers"]} headers
- * @param {Uint8Array<ArrayBuffer>} body
- * @returns {Promise<string>}
- */
-async function verifiedId(keys, headers, body) {
+/** @param {Webhook["headers"]} headers */
+function inLowerCase(headers) {
   /** @type {Map<string, string>} */
   const given = new Map();
   const note = (/** @type {unknown} */ value, /** @type {string} */ name) => void given.set(name.toLowerCase(), String(value ?? ""));
   if (typeof headers.forEach === "function") headers.forEach(note);
   else for (const [name, value] of Object.entries(headers)) note(value, name);
+  return given;
+}
+
+/**
+ * @param {Awaited<ReturnType<typeof keyOf>>[]} keys
+ * @param {Map<string, string>} given The headers.
+ * @param {Uint8Array<ArrayBuffer>} body
+ * @returns {Promise<string>}
+ */
+async function verifiedId(keys, given, body) {
   const prefix = given.has("webhook-id") ? "webhook" : "svix";
   const [id, timestamp, list] = ["id", "timestamp", "signature"].map((name) => given.get(`${prefix}-${name}`) ?? "");
   if (!id || !list || !/^\d+$/.test(timestamp)) throw new Unverified("the request lacks webhook-id, webhook-timestamp or webhook-signature");

@@ -32,7 +32,7 @@ const probed = new WeakSet();
 const unsupported = (orm, cause) => new TypeError(`receipts can't keep this ${orm} from writing after its transaction: use node-pg, and a version of ${orm} that the manual lists`, { cause });
 
 /** @type {(object: any, ...names: string[]) => boolean} */
-const hasMethods = (object, ...names) => names.every((name) => typeof object?.[name] === "function");
+export const hasMethods = (object, ...names) => names.every((name) => typeof object?.[name] === "function");
 
 /**
  * @param {any} tx The ORM's transaction.

@@ -1,10 +1,10 @@
 // Checks the option `database`, and `onLeaseExpiry`, which depends on it.
 
-/** @param {any} database */
+/** @type {(database: any) => import("./transaction.js").Source} */
 export function checkDatabase(database) {
-  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
+  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return database;
   // Knex and Postgres.js are functions, too.
-  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
+  if (typeof database === "function" && !(database.transaction ?? database.begin)) return database;
   const given = typeof database === "function" ? "client" : typeof database?.connect === "function" ? "Client" : typeof database;
   throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }

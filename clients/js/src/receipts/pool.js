@@ -32,11 +32,20 @@ export class Pooled {
   hasConflict = false;
   isUsed = false;
   isBound = true;
+  /** @type {any[][]} The rows of each statement that was sent with BEGIN. */
+  opened = [];
+  /** @type {string[]} These statements are sent with COMMIT. */
+  closing = [];
   #pool;
+  #opening;
 
-  /** @param {Database} pool */
-  constructor(pool) {
+  /**
+   * @param {Database} pool
+   * @param {string[]} opening These statements are sent with BEGIN.
+   */
+  constructor(pool, opening) {
     this.#pool = pool;
+    this.#opening = opening;
   }
 
   /** @param {Parameters<Transact<Transaction>>[0]} work */
@@ -46,9 +55,10 @@ export class Pooled {
     const sql = async (parts, ...values) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values)).rows;
     let isReusable = true;
     try {
-      await client.query("BEGIN");
+      const results = await client.query(["BEGIN", ...this.#opening].join("; "));
+      this.opened = [results].flat().slice(1).map(({ rows }) => rows);
       await work(this.#bind(client), sql);
-      await client.query("COMMIT");
+      await client.query([...this.closing, "COMMIT"].join("; "));
     } catch (error) {
       await client.query("ROLLBACK").catch(() => (isReusable = false));
       throw error;

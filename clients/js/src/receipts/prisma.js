@@ -4,21 +4,16 @@ import { checkOpen, checkWithin } from "./pool.js";
 
 /** @import { Fence, Send, State } from "./fences.js" */
 
-/**
- * Prisma 8 refuses late statements by itself. Its raw SQL must declare the columns that it returns.
- * @param {any} tx
- * @returns {Fence}
- */
-export function fencePrisma8(tx) {
-  /** @type {Send} */
-  const send = async (columns, ...query) => {
-    const statement = tx.raw.sql(...query);
-    if (!columns) return await tx.execute(statement.affectedCount().build());
-    const row = Object.fromEntries(columns.map((name) => [name, { codecId: "pg/text@1", nullable: true }]));
-    return await tx.query(statement.returnsRow(row).build());
-  };
-  return { binding: checkingPlans(tx), send };
-}
+/** @type {(tx: any) => Send} Prisma 8's raw SQL must declare the columns that it returns. */
+export const sendInPrisma8 = (tx) => async (columns, ...query) => {
+  const statement = tx.raw.sql(...query);
+  if (!columns) return await tx.execute(statement.affectedCount().build());
+  const row = Object.fromEntries(columns.map((name) => [name, { codecId: "pg/text@1", nullable: true }]));
+  return await tx.query(statement.returnsRow(row).build());
+};
+
+/** @type {(tx: any) => Fence} Prisma 8 refuses late statements by itself. */
+export const fencePrisma8 = (tx) => ({ binding: checkingPlans(tx), send: sendInPrisma8(tx) });
 
 /** @type {(tx: any) => object} Returns a view of the transaction that refuses a plan which would end it. */
 const checkingPlans = (tx) => new Proxy(tx, {

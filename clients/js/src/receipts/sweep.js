@@ -1,56 +1,36 @@
-// Publishes the events that receipts still have, and deletes the receipts that have expired.
+// Publishes all events that a table still has, and deletes the receipts that have expired.
 
-import { withApplication } from "../messages.js";
-import { callOnKey, refusal } from "../nodes.js";
-import { flushMarks, markOf } from "./marks.js";
-import { checkDatabase } from "./options.js";
+import { Unavailable } from "../errors.js";
+import { post, sendEvents } from "./sending.js";
 import { DELETE, MARK_SENT, UNSENT } from "./table.js";
 import { runAlone } from "./transaction.js";
 
 /** @import { Swept } from "../../index.js" */
-/** @import { Message } from "../messages.js" */
-/** @import { Nodes } from "../nodes.js" */
-/** @import { Source } from "./transaction.js" */
+/** @import { Table } from "./transaction.js" */
 
 /**
- * @param {Nodes} nodes
- * @param {Source} database
+ * @param {Table} table
  * @param {() => boolean} [isStopped] It ends the sweep early.
  * @returns {Promise<Swept>}
  */
-export async function sweep(nodes, database, isStopped = () => false) {
-  checkDatabase(database);
-  const swept = { published: 0, refused: 0, deleted: 0 };
-  await flushMarks(database);
-  /** @type {(statement: string, values?: unknown[]) => Promise<any[]>} */
-  const run = (statement, values) => runAlone(database, statement, values);
-  for (let names = ["", "", ""], rows; !isStopped() && (rows = await run(UNSENT, names)).length > 0; ) {
-    for (const { scope, account, key, unsent } of rows) {
-      if (isStopped()) return swept;
-      const left = [];
-      for (const message of JSON.parse(unsent)) {
-        if (await publish(nodes, account, message)) swept.published++;
-        else left.push(message);
-      }
-      swept.refused += left.length;
-      names = [scope, account, key];
-      await run(MARK_SENT, [JSON.stringify([markOf(names, unsent, left)])]);
-    }
+export async function sweep(table, isStopped = () => false) {
+  const swept = { published: (await sendEvents(table)).published, refused: 0, deleted: 0 };
+  // These rows are refused events, and the receipts of version 0.8.0, which have a list of events.
+  for (let names = ["", "", ""], rows; !isStopped() && (rows = await runAlone(table, UNSENT, names)).length > 0; ) {
+    /** @type {string[][]} */
+    const lists = rows.map(({ unsent }) => JSON.parse(unsent, keepingDigits).map((/** @type {unknown} */ message) => JSON.stringify(message)));
+    const outcomes = await post(table.nodes, rows.flatMap(({ account }, at) => lists[at].map((text) => ({ account, text }))));
+    if (outcomes.includes("failed")) throw new Unavailable("the cluster has not taken all events");
+    const marks = rows.map(({ scope, account, key, unsent }, at) => {
+      const left = lists[at].filter(() => outcomes.shift() === "refused");
+      [names, swept.published, swept.refused] = [[scope, account, key], swept.published + lists[at].length - left.length, swept.refused + left.length];
+      return { scope, account, key, read: unsent, rest: left.length > 0 ? `[${left.join(",")}]` : null };
+    });
+    await runAlone(table, MARK_SENT, [JSON.stringify(marks.filter(({ read, rest }) => read !== rest))]);
   }
-  for (let rows; !isStopped() && (rows = await run(DELETE)).length > 0; ) swept.deleted += rows.length;
+  for (let rows; !isStopped() && (rows = await runAlone(table, DELETE)).length > 0; ) swept.deleted += rows.length;
   return swept;
 }
 
-/**
- * @param {Nodes} nodes
- * @param {string} account
- * @param {Message} message
- * @returns {Promise<boolean>}
- */
-async function publish(nodes, account, message) {
-  const response = await nodes.request(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
-  // Only this event has its id. A client in another language may have written its numbers differently.
-  if (response.status === 202 || (response.status === 409 && String(response.json.detail).includes("eventId"))) return true;
-  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(response).message}`);
-  return false;
-}
+/** @type {(name: string, value: unknown, context?: { source?: string }) => unknown} A reviver that doesn't round large numbers. */
+const keepingDigits = (_, value, context) => (typeof value === "number" && context?.source ? /** @type {any} */ (JSON).rawJSON(context.source) : value);

@@ -1,20 +1,30 @@
 // One transaction of an ORM or a pool. Their callback stays open until the transaction is told to end.
 
+import { shared } from "../copies.js";
 import { stateOf } from "./errors.js";
 import { fence } from "./fences.js";
 import { Pooled } from "./pool.js";
-import { COLUMNS } from "./table.js";
+import { asTemplate, COLUMNS, inSchema, withValues } from "./table.js";
 
 /** @import { Database, Transact } from "../../index.js" */
 /** @import { Fence, Send } from "./fences.js" */
 
 /** @typedef {Database | Transact<any>} Source */
+/** @typedef {[statement: string, values?: unknown[]]} Statement */
+/** @typedef {{ nodes: import("../nodes.js").Nodes, database: Source, schema?: string }} Table Without a schema, the search path finds it. */
 
 const ADVICE = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
 /** A commit runs the query of this cursor, which fails with that text. So does a statement outside of a transaction. */
 const GUARD = "DECLARE onceward CURSOR WITH HOLD FOR SELECT current_setting('only the receipt may commit, and its sql must use the transaction')";
+/** It fails if the work has ended the transaction. */
+const UNGUARD = "CLOSE onceward";
+
+/** @type {WeakMap<object, OpenTransaction>} By what the work gets. */
+export const openTransactions = shared("openTransactions", new WeakMap());
 
 export class OpenTransaction {
+  /** @type {Set<string>} The accounts of the events that it has inserted. */
+  recipients = new Set();
   /** @type {any} The ORM's transaction, or the pool's, as the work gets it. */
   binding;
   /** @type {Pooled | undefined} */
@@ -28,16 +38,57 @@ export class OpenTransaction {
   /** @type {Promise<unknown> | undefined} */
   #ended;
 
+  #schema;
+
+  /**
+   * @param {Source} database
+   * @param {string} [schema]
+   */
+  constructor(database, schema) {
+    this.database = database;
+    this.#schema = schema;
+  }
+
   get isOpen() {
     return this.#send !== undefined;
   }
 
   /**
-   * @param {Source} database
+   * Begins, and runs the statements. A pool needs one round trip for all of that.
+   * @param {Statement[]} statements
+   * @returns {Promise<any[][]>} The rows of each statement.
+   */
+  async begin(statements) {
+    if (typeof this.database === "function") return await this.#enter(this.database).then(() => this.#runEach(statements));
+    this.pooled = new Pooled(this.database, statements.map(([statement, values]) => withValues(statement, values)));
+    await this.#enter(this.pooled.transact);
+    return this.pooled.opened;
+  }
+
+  /**
+   * Like `begin`, for work. Until `commitGuarded`, nobody can commit.
+   * @param {Statement[]} statements
+   * @returns {Promise<any[][]>}
+   */
+  async beginGuarded(statements) {
+    const [, ...rows] = await this.begin([[GUARD], ...statements]);
+    await this.#probe?.();
+    openTransactions.set(this.binding, this);
+    return rows;
+  }
+
+  /** @param {Statement[]} statements */
+  async #runEach(statements) {
+    const results = [];
+    for (const statement of statements) results.push(await this.rows(...statement));
+    return results;
+  }
+
+  /**
+   * @param {Transact<any>} transact
    * @returns {Promise<void>}
    */
-  begin(database) {
-    const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
+  #enter(transact) {
     let isSpent = false;
     return new Promise((begun, failed) => {
       /** @type {Parameters<Transact<any>>[0]} */
@@ -64,33 +115,33 @@ export class OpenTransaction {
 
   /**
    * @param {string} statement
-   * @param {unknown[]} [values] They are sent as text, which all libraries pass on alike.
+   * @param {unknown[]} [values]
    * @returns {Promise<any[]>} The rows of a SELECT, and none for another statement.
    */
   async rows(statement, values = []) {
     if (this.#send === undefined) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE}`);
-    /** @type {(number: string) => string | undefined} */
-    const valueOf = (number) => values[Number(number) - 1]?.toString();
-    // Prisma 8 takes no null as a parameter.
-    const text = statement.replace(/\$(\d)/g, (name, number) => `${valueOf(number) === undefined ? "NULL" : name}::text`);
-    const [parts, columns] = [text.split(/\$\d/), COLUMNS.get(statement)];
-    const used = [...text.matchAll(/\$(\d)/g)].map(([, number]) => valueOf(number));
-    const rows = await this.#send(columns, Object.assign(parts, { raw: [...parts] }), ...used);
+    const columns = COLUMNS.get(statement);
+    const rows = await this.#send(columns, ...asTemplate(inSchema(statement, this.#schema), values));
     if (!columns) return [];
     if (!Array.isArray(rows)) throw new TypeError(ADVICE);
     return rows;
   }
 
-  /** Until `unbind`, nobody can commit. */
-  async guard() {
-    if (!this.pooled) await this.rows(GUARD);
-    await this.#probe?.();
-  }
+  /** @type {(statement: string, values: unknown[]) => Promise<any[]>} Like the work's own statements, it can't follow the last one. */
+  rowsOfWork = async (statement, values) => (this.pooled ? (await this.binding.query(statement, values)).rows : await this.rows(statement, values));
 
-  /** Lets the receipt commit. */
-  async unbind() {
+  /**
+   * Runs a last statement, and commits.
+   * @param {Statement | undefined} last
+   * @param {() => void} onCommit It is called before COMMIT is sent.
+   */
+  async commitGuarded(last, onCommit) {
     if (this.pooled) this.pooled.isBound = false;
-    else await this.rows("CLOSE onceward");
+    if (last) await this.rows(...last);
+    if (this.pooled && this.isOpen) this.pooled.closing = [UNGUARD];
+    else await this.rows(UNGUARD);
+    onCommit();
+    await this.commit();
   }
 
   async commit() {
@@ -112,26 +163,28 @@ export class OpenTransaction {
   }
 }
 
+/** If the database loses such a commit, the next sweep repeats it. A frozen process must not keep the rows of events locked. */
+const ASIDE = /** @type {Statement[]} */ ([["SET TRANSACTION ISOLATION LEVEL READ COMMITTED"], ["SET LOCAL synchronous_commit = off"], ["SET LOCAL idle_in_transaction_session_timeout = 5000"]]);
+
 /**
  * Commits one statement by itself. It makes no serializable transaction of the application fail.
- * @param {Source} database
+ * @param {Omit<Table, "nodes">} table
  * @param {string} statement
  * @param {unknown[]} [values]
  * @param {{ keepsLevel?: boolean }} [options]
  * @returns {Promise<any[]>}
  */
-export async function runAlone(database, statement, values, { keepsLevel } = {}) {
-  const transaction = new OpenTransaction();
+export async function runAlone(table, statement, values, { keepsLevel } = {}) {
+  const transaction = new OpenTransaction(table.database, table.schema);
   try {
-    await transaction.begin(database);
-    if (!keepsLevel) await transaction.rows("SET TRANSACTION ISOLATION LEVEL READ COMMITTED");
+    await transaction.begin(keepsLevel ? [] : ASIDE);
     const rows = await transaction.rows(statement, values);
     await transaction.commit();
     return rows;
   } catch (error) {
     await transaction.rollback();
     // The application's function has run a query, which settles the level.
-    if (!keepsLevel && stateOf(error) === "25001") return await runAlone(database, statement, values, { keepsLevel: true });
+    if (!keepsLevel && stateOf(error) === "25001") return await runAlone(table, statement, values, { keepsLevel: true });
     throw error;
   }
 }

@@ -10,7 +10,7 @@ if (process.argv[2] === "migrate") await run(db, RECEIPTS_MIGRATION).then(() => 
 
 const adapter = { prisma: "fastify", prisma7: "fastify", drizzle: "hono", kysely: "fetch", knex: "express", typeorm: "express", sequelize: "express" }[KIND];
 const { attemptOf, idempotency } = await import(`onceward-client/${adapter}`);
-const onceward = new Onceward(ONCEWARD_NODES.split(" "));
+const onceward = new Onceward(ONCEWARD_NODES.split(" "), { database });
 const header = (request, name) => new Headers((request.req?.raw ?? request).headers).get(`x-${name}`);
 const keyed = (ttlMs) => idempotency(onceward, { account: (request) => header(request, "user"), leaseMs: 2_000, waitMs: 500, ttlMs, database });
 const ROUTES = Object.entries({ "/pay": keyed(), "/brief": keyed(1_000) });
@@ -54,4 +54,12 @@ const listeners = {
 };
 const listener = await listeners[adapter]();
 const sweep = (response) => onceward.sweep(database).then((swept) => response.end(JSON.stringify(swept)), () => response.writeHead(500).end());
-createServer((request, response) => (request.url === "/sweep" ? sweep(response) : listener(request, response))).listen({ fd: Number(process.argv[2]) });
+function write(request, response) {
+  const query = new URLSearchParams(request.url.split("?")[1]);
+  const written = database(async (transaction) => {
+    await onceward.publish(request.headers["x-user"], "payment.created", await insert(transaction, query.get("ref")), { transaction });
+    if (query.has("fail")) throw new Error("the write fails");
+  }).then(() => 201, () => 500);
+  void Promise.resolve(query.has("job") ? 202 : written).then((status) => response.writeHead(status).end());
+}
+createServer((request, response) => (request.url === "/sweep" ? sweep(response) : (request.url.startsWith("/plain") ? write : listener)(request, response))).listen({ fd: Number(process.argv[2]) });

@@ -5,8 +5,8 @@ import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/express";
 import { newPool } from "./manual.mjs";
 
-const onceward = new Onceward(process.env.ONCEWARD_NODES.split(" "));
 const [database, usual] = [newPool(), newPool()];
+const onceward = new Onceward(process.env.ONCEWARD_NODES.split(" "), { database: usual });
 const KEYED = { account: (request) => request.get("x-user"), leaseMs: 2_000, waitMs: 500, database };
 
 async function pay(request, response) {
@@ -23,7 +23,24 @@ async function pay(request, response) {
   response.status(Number(request.get("x-status") ?? 201)).json(payment);
 }
 
+async function write({ query, headers }) {
+  const transaction = await usual.connect();
+  try {
+    await transaction.query("BEGIN");
+    const { rows: [payment] } = await transaction.query("INSERT INTO payments (ref) VALUES ($1) RETURNING id, ref", [query.ref]);
+    await onceward.publish(headers["x-user"], "payment.created", payment, { transaction });
+    await transaction.query(query.fail ? "ROLLBACK" : "COMMIT");
+  } finally {
+    transaction.release();
+  }
+}
+
 const app = express();
+app.post("/plain", async (request, response) => {
+  if (request.query.job) setImmediate(() => write(request).catch(console.error));
+  else await write(request);
+  response.sendStatus(request.query.job ? 202 : request.query.fail ? 500 : 201);
+});
 app.post("/pay", idempotency(onceward, KEYED), pay);
 app.post("/brief", idempotency(onceward, { ...KEYED, ttlMs: 1_000 }), pay);
 app.post("/sweep", async (_, response) => response.json(await onceward.sweep(database)));

@@ -37,10 +37,17 @@ async fn python_receipt_takes_effect_or_is_refused_and_needs_no_cron() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_event_in_python_exists_only_if_its_transaction_commits() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
+    let (_cluster, mut pytest, _project) = start("test_outbox.py").await;
+    succeeds(&mut pytest).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_receipt_in_go_shares_its_table_with_javascript() {
     require!(PYTHON, JAVASCRIPT, GO, "initdb");
     let (_cluster, mut pytest, _project) = start("test_go.py").await;
-    succeeds(&mut pytest).await;
+    succeeds(pytest.arg("clients/receipts/test_outbox_go.py")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,6 +94,31 @@ async fn payments_in_go_outlast_kills_and_freezes() {
 async fn payments_in_gin_and_echo_with_pgx_outlast_kills_and_freezes() {
     require!(PYTHON, JAVASCRIPT, GO, "initdb");
     assert_payments_survive_faults("pgx").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_without_keys_outlast_kills_and_two_minutes_without_a_cluster() {
+    require!(PYTHON, JAVASCRIPT, GO, "initdb");
+    let (mut cluster, mut pytest, _project) = start("test_outage.py").await;
+    let orders = tempfile::tempdir().unwrap();
+    let obey = async {
+        for state in ["down", "up"] {
+            while !orders.path().join(state).exists() {
+                sleep(Duration::from_millis(100)).await;
+            }
+            if state == "down" {
+                cluster.kill_all();
+            } else {
+                cluster.start_all();
+            }
+            std::fs::remove_file(orders.path().join(state)).unwrap();
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = obey => {}
+        _ = succeeds(pytest.env("NODE_ORDERS", orders.path())) => {}
+    }
 }
 
 /// Runs the script that injects faults into the applications, while killing and freezing the nodes.
