@@ -34,12 +34,12 @@ use crate::{
 const NGINX: &str = "nginx";
 
 /// One way of reaching the upstream, and its samples.
-pub struct MeasuredRequestPath {
-    pub name: &'static str,
-    pub addresses: Vec<String>,
+struct MeasuredRequestPath {
+    name: &'static str,
+    addresses: Vec<String>,
     /// The request template. It is empty if the load calls the Envoy rate limit service directly.
-    pub request: Vec<u8>,
-    pub rounds: Vec<Sample>,
+    request: Vec<u8>,
+    rounds: Vec<Sample>,
 }
 
 pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
@@ -123,7 +123,7 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn measure_in_rounds(
+async fn measure_in_rounds(
     request_paths: &mut [MeasuredRequestPath],
     options: &Options,
     connections: usize,
@@ -180,7 +180,7 @@ impl MeasuredRequestPath {
         Ok(Sample::from_throughput(&measured, &spent))
     }
 
-    pub fn requests_per_s(&self) -> f64 {
+    fn requests_per_s(&self) -> f64 {
         median(&self.rounds, |round| round.per_s)
     }
 }

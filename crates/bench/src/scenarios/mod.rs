@@ -14,7 +14,6 @@ mod neighbours;
 mod payments;
 mod plans;
 mod publishing;
-mod receipts;
 mod receiver;
 mod records;
 mod report;
@@ -49,8 +48,6 @@ pub enum Scenario {
     /// Payments in Express that are limited, keyed, written to PostgreSQL and announced by a webhook: with Onceward, and
     /// with Redis, a table of keys and an outbox
     Payments,
-    /// Pays in Express on PostgreSQL: with a receipt, and with a plain table of keys
-    Receipts,
     /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
     /// under load
     Records,
@@ -103,7 +100,6 @@ impl Scenario {
             Scenario::Failover => cluster::run_failover(&mut target().await?, options, connections).await,
             Scenario::SlowDisk => slow_disk::slow_disk(options).await?,
             Scenario::Payments => payments::payments(options, connections).await?,
-            Scenario::Receipts => receipts::receipts(options, connections).await?,
             Scenario::Records => records::records(&target().await?, options).await,
             Scenario::Sustained => sustained::sustained(options, connections).await?,
             Scenario::Restart => cluster::run_restart(&mut target().await?, options).await,

@@ -77,12 +77,12 @@ pub async fn payments(options: &Options, connections: usize) -> anyhow::Result<(
     let receiver = receiver::listen_counting(Arc::clone(&delivered)).await?;
     let (home, port, packages) = (WorkDir::new()?, free_port().to_string(), dependencies_path("javascript")?);
     let mut server = home.command(Path::new("node"));
-    server.env("NODE_ENV", "production").args([&format!("{APPS}/jobs_app.mjs"), &port, &packages]);
+    server.env("NODE_ENV", "production").args([&format!("{APPS}/payments_app.mjs"), &port, &packages]);
     server.args(database.addresses()).args(redis.addresses()).args(cluster.apis().into_iter().map(|api| api.url));
     let (address, mut app) = (format!("127.0.0.1:{port}"), home.start("app", &mut server, Signal::TERM)?);
     app.wait_ready(&address, &Protocol::HTTP, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await?;
     let mut worker = home.command(Path::new("node"));
-    worker.args([&format!("{APPS}/jobs_worker.mjs"), &packages]).args(database.addresses()).arg(&receiver);
+    worker.args([&format!("{APPS}/payments_worker.mjs"), &packages]).args(database.addresses()).arg(&receiver);
     let worker = home.start("worker", &mut worker, Signal::TERM)?;
     configure(&cluster.api(1), &address, &receiver).await?;
 

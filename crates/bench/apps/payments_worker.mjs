@@ -1,4 +1,4 @@
-// The worker of the usual stack in `jobs_app.mjs`. It takes 100 events at a time from the outbox, signs and sends them,
+// The worker of the usual stack in `payments_app.mjs`. It takes 100 events at a time from the outbox, signs and sends them,
 // and records their attempts.
 
 import { createHmac, randomBytes } from "node:crypto";
