@@ -27,6 +27,8 @@ var (
 type message struct {
 	account string
 	text    json.RawMessage
+	// isInReceipt says that its id is random. After a conflict, it is published, with its numbers written differently.
+	isInReceipt bool
 	// postMessages sets one of these if the cluster has decided about the message.
 	isPublished bool
 	refusal     error
@@ -85,8 +87,7 @@ func (m *message) settle(text json.RawMessage) error {
 	// A result that can't be read has no status.
 	_ = json.Unmarshal(text, &result)
 	switch {
-	// A conflict says that the eventId is published.
-	case result.Status == http.StatusAccepted || (result.Status == http.StatusConflict && result.Code == CodeConflict):
+	case result.Status == http.StatusAccepted || (m.isInReceipt && result.Code == CodeConflict):
 		m.isPublished = true
 	case result.Status/100 == 4 && result.Status != http.StatusTooManyRequests:
 		m.refusal = &result

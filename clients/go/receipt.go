@@ -135,7 +135,11 @@ func (h *heldKey) commitReceipt(result outcome) (isKept bool, err error) {
 	}
 	isKept = h.isKeyless || h.completeReceipt(result.response)
 	if len(tables) > 0 && isServerless() {
-		h.client.sendNow(h.ctx, tables)
+		wait := h.client.deadline
+		if h.isKeyless {
+			wait = min(wait, keylessWaitMax)
+		}
+		h.client.sendNow(h.ctx, tables, wait)
 	}
 	return isKept, nil
 }

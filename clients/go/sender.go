@@ -98,8 +98,8 @@ func (s *sender) await(ctx context.Context) bool {
 }
 
 // sendNow sends the committed events of these tables, for at most the client's deadline. What is left stays in its table.
-func (c *Client) sendNow(ctx context.Context, tables []table) {
-	ctx, cancel := context.WithTimeout(ctx, c.deadline)
+func (c *Client) sendNow(ctx context.Context, tables []table, wait time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	for _, table := range tables {
 		if err := (&round{client: c, table: table}).run(ctx); err != nil {
@@ -116,6 +116,9 @@ func (c *Client) logUnsent(ctx context.Context, table table, err error) {
 		c.log().WarnContext(ctx, "onceward: events can't be sent now, and stay in their table", "table", table.name, "error", err)
 	}
 }
+
+// keylessWaitMax bounds how long a serverless request without a key waits for its events, because it needs no cluster.
+const keylessWaitMax = 500 * time.Millisecond
 
 // isServerless returns whether the process may be frozen as soon as it has responded.
 func isServerless() bool {

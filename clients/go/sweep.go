@@ -96,6 +96,9 @@ func (c *Client) publishRows(ctx context.Context, table table, rows [][]string, 
 			refuse(row, err)
 			continue
 		}
+		for _, message := range found {
+			message.isInReceipt = row[0] != "onceward:refused"
+		}
 		// Unlike that of a row that can't be read, this list is never nil.
 		messages[index], posted = append([]*message{}, found...), append(posted, found...)
 	}

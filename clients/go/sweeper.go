@@ -148,6 +148,6 @@ func (c *Client) stopSweeping(ctx context.Context) error {
 		}
 		return true
 	})
-	c.sendNow(ctx, tables)
+	c.sendNow(ctx, tables, c.deadline)
 	return s.running.wait(ctx)
 }

@@ -7,7 +7,7 @@ SKIPPED=77
 
 # The debug build is too slow for the load of these tests, or is not the program that they are about.
 NEEDS_RELEASE='binary(black_box) & (
-  test(/^(clients::(the_middleware|receipts::(payments|handlers))|hostile_bodies|neighbours|outages::.*under_load|proxies::.*survives_killed|released)/)
+  test(/^(clients::(the_middleware|receipts::(payments|handlers|writes))|hostile_bodies|neighbours|outages::.*under_load|proxies::.*survives_killed|released)/)
   | test(/flood|a_thousand|hundreds|killing_or_freezing|a_coordinator_killed|the_benchmarks/)
 ) - default()'
 

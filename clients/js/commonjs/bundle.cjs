@@ -2378,7 +2378,9 @@ function store(receipt, events) {
   return `${INTO} SELECT * FROM (VALUES (${rows.join("), (")})) AS rows WHERE txid_current()::text = $${first + 3 * events + 1} ${update}`;
 }
 __name(store, "store");
-var ADD_EVENT = `${INTO} VALUES (${event(0)}) RETURNING ${LOCATION}, (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema`;
+var ADD_EVENT = `${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned() IS NOT NULL
+  RETURNING ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema AS schema`;
+var ASSIGN_ID = "SELECT txid_current()::text AS status";
 var page = /* @__PURE__ */ __name((condition, rows) => `SELECT scope, account, key, unsent, bytes::text FROM (
   SELECT *, sum(octet_length(unsent)) OVER (ORDER BY scope, account, key) AS bytes FROM (
   SELECT scope, account, key, unsent FROM onceward_receipts WHERE unsent IS NOT NULL AND ${condition} ORDER BY scope, account, key LIMIT ${rows}
@@ -2406,7 +2408,7 @@ var COLUMNS = new Map([
     /** @type {[string, string[]]} */
     [statement, OF_PAGE]
   )),
-  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
+  ...[ASSIGN_ID, OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
     /** @type {[string, string[]]} */
     [statement, ["status"]]
   ))
@@ -2705,30 +2707,28 @@ async function probeSavepoints(tx) {
 __name(probeSavepoints, "probeSavepoints");
 
 // src/receipts/libraries.js
+var ALLOWED2 = "transaction must be a client of node-pg after BEGIN, or an open transaction of Prisma, Drizzle, Kysely, Knex, TypeORM or Sequelize";
 function rowsIn(tx) {
-  const [isTransaction, run3] = recognize(tx);
-  if (!isTransaction) throw new TypeError("transaction must be a client of node-pg 8.23 or newer after BEGIN, or a transaction of Prisma, Drizzle, Kysely, Knex, TypeORM or Sequelize");
+  const run3 = runnerOf(tx);
   return async (...query) => {
     const result = await run3(...query);
     return result.rows ?? result;
   };
 }
 __name(rowsIn, "rowsIn");
-function recognize(tx) {
-  if (hasMethods(tx, "$queryRawUnsafe")) return [!hasMethods(tx, "$connect"), (statement, values2) => tx.$queryRawUnsafe(statement, ...values2)];
-  if (hasMethods(tx, "toSql", "query", "execute") && hasMethods(tx.raw, "sql")) {
-    return [!hasMethods(tx, "connect"), (statement, values2) => sendInPrisma8(tx)(COLUMNS.get(statement), ...asTemplate(statement, values2))];
-  }
-  if (hasMethods(tx, "$with", "execute")) return [hasMethods(tx, "rollback"), (statement, values2) => tx.execute(withValues(statement, values2))];
+function runnerOf(tx) {
+  if (hasMethods(tx, "$queryRawUnsafe")) return (statement, values2) => tx.$queryRawUnsafe(statement, ...values2);
+  if (hasMethods(tx, "toSql", "query", "execute") && hasMethods(tx.raw, "sql")) return (statement, values2) => sendInPrisma8(tx)(COLUMNS.get(statement), ...asTemplate(statement, values2));
+  if (hasMethods(tx, "$with", "execute")) return (statement, values2) => tx.execute(withValues(statement, values2));
   if (hasMethods(tx, "selectFrom", "withoutPlugins")) {
-    return [tx.isTransaction, (sql, parameters) => tx.withoutPlugins().executeQuery({ sql, parameters, query: { kind: "RawNode", sqlFragments: [sql], parameters: [] }, queryId: { queryId: "onceward" } })];
+    return (sql, parameters) => tx.withoutPlugins().executeQuery({ sql, parameters, query: { kind: "RawNode", sqlFragments: [sql], parameters: [] }, queryId: { queryId: "onceward" } });
   }
-  if (hasMethods(tx, "afterCommit")) return [true, (statement, bind) => tx.sequelize.query(statement, { bind, transaction: tx, type: "SELECT" })];
-  if (hasMethods(tx, "raw", "transaction")) return [tx.isTransaction, (statement, values2) => tx.raw(statement.replace(/\$\d/g, "?"), values2)];
-  const isTransaction = (tx?.queryRunner ?? tx)?.isTransactionActive ?? ["T", "E"].includes(tx?.getTransactionStatus?.());
-  return [isTransaction, (statement, values2) => tx.query(statement, values2)];
+  if (hasMethods(tx, "afterCommit")) return (statement, bind) => tx.sequelize.query(statement, { bind, transaction: tx, type: "SELECT" });
+  if (hasMethods(tx, "raw", "transaction")) return (statement, values2) => tx.raw(statement.replace(/\$\d/g, "?"), values2);
+  if (hasMethods(tx, "query") && !hasMethods(tx, "define")) return (statement, values2) => tx.query(statement, values2);
+  throw new TypeError(ALLOWED2);
 }
-__name(recognize, "recognize");
+__name(runnerOf, "runnerOf");
 
 // src/receipts/transaction.js
 var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
@@ -2922,8 +2922,8 @@ async function post(nodes, messages) {
   )) : await post(nodes, rest)];
 }
 __name(post, "post");
-function outcomeOf({ account, text }, { status, detail }) {
-  if (status === 202 || status === 409) return "sent";
+function outcomeOf({ account, text, isInReceipt }, { status, detail }) {
+  if (status === 202 || status === 409 && isInReceipt) return "sent";
   if (status >= 500 || status === 429) return "failed";
   console.error(`onceward: the event ${/"eventId": ?"([\w.-]+)"/.exec(text)?.[1]} of the account ${JSON.stringify(account)} is not published: ${detail}`);
   return "refused";
@@ -3015,7 +3015,7 @@ async function sweep(table, isStopped = () => false) {
   const swept = { published: (await sendEvents(table)).published, refused: 0, deleted: 0 };
   for (let names = ["", "", ""], rows; !isStopped() && (rows = await runAlone(table, UNSENT, names)).length > 0; ) {
     const lists = rows.map(({ unsent }) => JSON.parse(unsent, keepingDigits).map((message) => JSON.stringify(message)));
-    const outcomes = await post(table.nodes, rows.flatMap(({ account }, at) => lists[at].map((text) => ({ account, text }))));
+    const outcomes = await post(table.nodes, rows.flatMap(({ scope, account }, at) => lists[at].map((text) => ({ account, text, isInReceipt: scope !== REFUSED }))));
     if (outcomes.includes("failed")) throw new Unavailable("the cluster has not taken all events");
     const marks = rows.map(({ scope, account, key, unsent }, at) => {
       const left = lists[at].filter(() => outcomes.shift() === "refused");
@@ -3053,7 +3053,7 @@ function keepSwept({ nodes, database, schema }, location) {
   jobs.set(name, job);
   if (jobs.size > JOBS_MAX) jobs.delete(jobs.keys().next().value);
   if (!sweeper.isLooping) void loop();
-  return IS_SERVERLESS ? void 0 : job.sender;
+  return job.sender;
 }
 __name(keepSwept, "keepSwept");
 function noteFake() {
@@ -3111,7 +3111,9 @@ async function publishIn(nodes, transaction, { account, eventType, payload, even
   const run3 = own ? own.rowsOfWork : rowsIn(transaction);
   const database = own?.database ?? nodes.database;
   if (database === void 0) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
-  const [added2] = await run3(ADD_EVENT, rowOf(message, 0));
+  const add = /* @__PURE__ */ __name(async () => (await run3(ADD_EVENT, rowOf(message, 0)))[0], "add");
+  const added2 = await add() ?? await run3(ASSIGN_ID, []).then(add);
+  if (added2 === void 0) throw new TypeError(ALLOWED2);
   if (own) own.recipients.add(String(message.account));
   else keepSwept({ nodes, database, schema: added2.schema }, added2.location)?.noteInsert();
 }
@@ -3121,6 +3123,7 @@ var unsentAgeMs = /* @__PURE__ */ __name(async (table) => 1e3 * Number((await ru
 // src/receipts/work.js
 var POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
 var ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
+var KEYLESS_WAIT_MAX_MS = 500;
 var logUnused = rareLog("warn");
 var Work = class {
   static {
@@ -3128,8 +3131,10 @@ var Work = class {
   }
   /** Whether the work has asked for the transaction. */
   isRequested = false;
-  /** @type {Sender | undefined} It is missing where nothing runs in the background. */
+  /** @type {Sender | undefined} It is missing where nothing may run after the response. */
   sender;
+  /** @type {Sender | undefined} */
+  #retrying;
   #isCommitting = false;
   #transactionId = "";
   /** @param {Table} table */
@@ -3158,7 +3163,8 @@ var Work = class {
   /** @param {{ id: string, location: string }} found The transaction and its table, as the database names them. */
   identify({ id, location }) {
     this.#transactionId = id;
-    this.sender = keepSwept(this.table, location);
+    this.#retrying = keepSwept(this.table, location);
+    this.sender = IS_SERVERLESS ? void 0 : this.#retrying;
   }
   /**
    * Ends the transaction, also if it throws.
@@ -3181,7 +3187,8 @@ var Work = class {
     }
     if (transaction.recipients.size === 0) return;
     if (this.sender) return this.sender.noteCommit();
-    await Promise.allSettled([...transaction.recipients].map((account) => sendEvents(this.table, { account })));
+    const sending = Promise.all([...transaction.recipients].map((account) => sendEvents(this.table, { account }))).catch(() => this.#retrying?.noteCommit());
+    await (receipt ? sending : Promise.race([sending, sleep(KEYLESS_WAIT_MAX_MS)]));
   }
   /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't report that. So this checks the transaction's status. */
   async #confirmCommit() {
@@ -3597,16 +3604,16 @@ __name(reserve, "reserve");
 var origins = shared("origins", /* @__PURE__ */ new WeakMap());
 var keyHeaders = shared("keyHeaders", /* @__PURE__ */ new Set(["idempotency-key"]));
 var originOf = /* @__PURE__ */ __name((request) => origins.get(request) ?? request, "originOf");
-function recognize2(request) {
+function recognize(request) {
   const current = currentRequest?.getStore();
   if (current === void 0 || current === request || origins.has(request)) return request;
   const identity = /* @__PURE__ */ __name(({ method, url, headers }) => JSON.stringify([method, url, ...[...keyHeaders].map((name) => headers.get(name))]), "identity");
   if (identity(current) === identity(request)) origins.set(request, originOf(current));
   return request;
 }
-__name(recognize2, "recognize");
+__name(recognize, "recognize");
 function recognizeContext(context) {
-  if (!origins.has(context)) origins.set(context, originOf(recognize2(context.req.raw)));
+  if (!origins.has(context)) origins.set(context, originOf(recognize(context.req.raw)));
   if (!origins.has(context.req.raw)) origins.set(context.req.raw, originOf(context));
   return context;
 }
@@ -5456,15 +5463,15 @@ async function read(body, bytesMax) {
 __name(read, "read");
 
 // fetch.js
-var attemptOf2 = /* @__PURE__ */ __name((request) => attemptOf(recognize2(request)), "attemptOf");
-var costOf2 = /* @__PURE__ */ __name((request) => costOf(recognize2(request)), "costOf");
+var attemptOf2 = /* @__PURE__ */ __name((request) => attemptOf(recognize(request)), "attemptOf");
+var costOf2 = /* @__PURE__ */ __name((request) => costOf(recognize(request)), "costOf");
 function rateLimit3(onceward, limit, options) {
   if (options?.key === void 0 && !nodesOf(onceward).proxies) {
     throw new TypeError("a Request has no client address: give the limit a function key, or name the proxies in front of the app in the client's option proxies or in ONCEWARD_PROXIES");
   }
   const limiter = new Limiter(onceward, limit, options, rateLimit3);
   return (handler) => async (request, ...rest) => {
-    const verdict = await limiter.admit(recognize2(request));
+    const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch2(request, verdict, () => handler(request, ...rest));
   };
 }
@@ -5472,7 +5479,7 @@ __name(rateLimit3, "rateLimit");
 function idempotency3(onceward, options) {
   const keyHandler = new KeyHandler(onceward, options);
   return (handler) => (request, ...rest) => {
-    const responded = once(keyHandler, recognize2(request), () => handler(request, ...rest));
+    const responded = once(keyHandler, recognize(request), () => handler(request, ...rest));
     const context = (
       /** @type {any[]} */
       rest.find((argument) => typeof argument?.waitUntil === "function")

@@ -77,6 +77,13 @@ for (const [kind, open] of Object.entries(libraries)) {
       await assert.rejects(onceward.publish(undefined, "paid", {}, { transaction }), /account of an event/);
       assert.equal(await onceward.publish(account, "paid", { n: 2 }, { transaction, eventId: "second" }), "second");
     });
+    // This statement may follow the ROLLBACK on its connection.
+    let late;
+    await assert.rejects(run((transaction) => {
+      late = sleep(50).then(() => onceward.publish(account, "lost", {}, { transaction }));
+      return Promise.reject(new Error("undone"));
+    }), /undone/);
+    await assert.rejects(late);
     assert.deepEqual(await sent(account), [payload, { n: 2 }]);
     for (const transaction of [db, undefined]) await assert.rejects(onceward.publish(account, "paid", {}, { transaction }), /transaction must be/);
   });
@@ -119,7 +126,7 @@ test("a process that publishes also sends the older events of another one first"
 
 test("a new process sends what a killed one has left, and a script its own events", async () => {
   const account = name();
-  const script = (nodes, end) => promisify(execFile)(process.execPath, ["--input-type=module", "-e", `
+  const script = (nodes, end, env) => promisify(execFile)(process.execPath, ["--input-type=module", "-e", `
     import { Onceward } from "onceward-client";
     import pg from "pg";
     const database = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
@@ -128,12 +135,12 @@ test("a new process sends what a killed one has left, and a script its own event
     await onceward.publish("${account}", "paid", {}, { transaction });
     await transaction.query("COMMIT");
     transaction.release();
-    ${end}`]);
-  await script(NODES[0], "await onceward.close(); await database.end();");
-  assert.deepEqual(await published(account), [{}]);
+    ${end}`], { env: { ...process.env, ...env } });
+  for (const env of [{}, { K_SERVICE: "serverless" }]) await script(NODES[0], "await onceward.close(); await database.end();", env);
+  assert.deepEqual(await published(account), [{}, {}]);
   await assert.rejects(script(DEAD, 'process.kill(process.pid, "SIGKILL")'));
   const restarted = new Onceward(NODES, { database: pool });
-  assert.deepEqual(await sent(account).finally(() => restarted.close()), [{}, {}]);
+  assert.deepEqual(await sent(account).finally(() => restarted.close()), [{}, {}, {}]);
 });
 
 test("a refused event stays, and holds no other up", async (context) => {
@@ -146,6 +153,15 @@ test("a refused event stays, and holds no other up", async (context) => {
   await reader.sweep(pool);
   // A number that JavaScript can't hold has arrived as it was written.
   assert.deepEqual(await sent(account), [{ n: 2 }, { n: Infinity }]);
+});
+
+test("an event whose id belongs to another one stays, and a true repeat doesn't", async (context) => {
+  context.mock.method(console, "error", () => {});
+  const [writer, account] = [writeOnly(context), name()];
+  for (const type of ["paid", "paid", "shipped"]) await inTransaction((transaction) => writer.publish(account, type, {}, { transaction, eventId: "7" }));
+  await reader.sweep(pool);
+  assert.deepEqual([await published(account), await rowsOf(account)], [[{}], [{ scope: "onceward:refused" }]]);
+  await pool.query("DELETE FROM onceward_receipts WHERE account = $1", [account]);
 });
 
 test("events go from the table of the transaction's schema, and fail no serializable transaction", async (context) => {

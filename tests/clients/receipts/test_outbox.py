@@ -518,7 +518,7 @@ def test_an_app_publishes_without_a_key(database, started, kind):
 @both
 def test_django(database):
     command = [sys.executable, HERE / "apps/outbox_django.py"]
-    subprocess.run(command, check=True, timeout=200, **database.options("django"))
+    subprocess.run(command, check=True, timeout=200, **database.options("django", TRANSACTION_MODE="IMMEDIATE"))
 
 
 def test_a_project_of_django_with_only_the_app_and_the_setting_sweeps(database, started):
@@ -526,3 +526,57 @@ def test_a_project_of_django_with_only_the_app_and_the_setting_sweeps(database, 
     app = started(App("django", database, WITHOUT_MIDDLEWARE="1", WITHOUT_VIEWS="1"))
     assert http.get(f"{app.url}/missing").status_code == 404
     assert_sent(database, account, [0])
+
+
+def test_a_transaction_of_none_is_refused(client):
+    with pytest.raises(TypeError, match="transaction must be"):
+        client.publish(name(), "paid", {}, transaction=None)
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback", "raise", "close"])
+def test_an_event_that_follows_the_last_commit_is_not_dropped_in_silence(client, engine, caplog, end):
+    with suppress(ZeroDivisionError), Session(engine) as session:
+        client.publish(name(), "paid", {}, transaction=session)
+        _ = 1 / 0 if end == "raise" else getattr(session, end)()
+    assert ("without a commit" in caplog.text) == (end == "close")
+
+
+def test_an_event_whose_id_belongs_to_another_one_stays(client, engine, database):
+    account = name()
+    with engine.begin() as connection:
+        for event_type in "paid", "paid", "shipped":
+            client.publish(account, event_type, {}, event_id=7, transaction=connection)
+    client.sweep(engine)
+    until(lambda: database.rows(UNSENT) == [("onceward:refused", account)])
+    assert (client.sweep(engine).refused, messages(account)) == (1, [{}])
+
+
+def test_an_async_client_of_a_module_sweeps_once_the_app_uses_its_database(database, first_sweep):
+    account, unsent = name(), '[{"eventType":"paid","eventId":"1","payload":{}}]'
+    database.rows(f"INSERT INTO onceward_receipts VALUES ('onceward:events', '{account}', '1', '', '', '{unsent}', 9e9)")
+    engine = create_async_engine(database.url.replace("postgresql", "postgresql+asyncpg"))
+    client = AsyncOnceward(NODES, database=engine)
+
+    async def serve():
+        async with engine.connect():
+            await asyncio.to_thread(until, lambda: messages(account))
+        await client.close()
+        await engine.dispose()
+
+    asyncio.run(serve())
+
+
+def test_django_refuses_a_sqlite_whose_writes_the_sender_could_fail(tmp_path):
+    script = f"""
+import sys
+from django.conf import settings
+from django.db import connection, transaction
+from onceward_client import Onceward, receipts
+database = {{"ENGINE": "django.db.backends.sqlite3", "NAME": "{tmp_path}/db", "OPTIONS": {{"transaction_mode": sys.argv[1]}}}}
+settings.configure(DATABASES={{"default": database}})
+connection.cursor().execute(receipts.MIGRATION[0])
+with transaction.atomic():
+    Onceward({NODES}).publish("{name()}", "paid", {{}}, transaction="default")
+"""
+    runs = [subprocess.run([sys.executable, "-c", script, mode], capture_output=True) for mode in ("DEFERRED", "IMMEDIATE")]
+    assert [(run.returncode, b"transaction_mode" in run.stderr) for run in runs] == [(1, True), (0, False)]

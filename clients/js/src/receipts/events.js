@@ -1,9 +1,9 @@
 // Publishes an event in the caller's own transaction. It is a row of the receipts' table until sending.js has sent it.
 
 import { Outbox } from "../messages.js";
-import { rowsIn } from "./libraries.js";
+import { ALLOWED, rowsIn } from "./libraries.js";
 import { keepSwept } from "./sweeper.js";
-import { ADD_EVENT, UNSENT_AGE } from "./table.js";
+import { ADD_EVENT, ASSIGN_ID, UNSENT_AGE } from "./table.js";
 import { openTransactions, runAlone } from "./transaction.js";
 
 /** @import { Message } from "../messages.js" */
@@ -33,7 +33,9 @@ export async function publishIn(nodes, transaction, { account, eventType, payloa
   const run = own ? own.rowsOfWork : rowsIn(transaction);
   const database = own?.database ?? nodes.database;
   if (database === undefined) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
-  const [added] = await run(ADD_EVENT, rowOf(message, 0));
+  const add = async () => (await run(ADD_EVENT, rowOf(message, 0)))[0];
+  const added = (await add()) ?? (await run(ASSIGN_ID, []).then(add));
+  if (added === undefined) throw new TypeError(ALLOWED);
   if (own) own.recipients.add(String(message.account));
   else keepSwept({ nodes, database, schema: added.schema }, added.location)?.noteInsert();
 }

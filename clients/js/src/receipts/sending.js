@@ -9,7 +9,7 @@ import { runAlone } from "./transaction.js";
 /** @import { Nodes } from "../nodes.js" */
 /** @import { Table } from "./transaction.js" */
 
-/** @typedef {{ account: string, text: string }} Unsent `text` is a message in JSON. */
+/** @typedef {{ account: string, text: string, isInReceipt?: boolean }} Unsent `text` is a message in JSON. */
 /** @typedef {"sent" | "refused" | "failed"} Outcome A message that has failed is to be sent again. */
 
 /**
@@ -62,9 +62,9 @@ export async function post(nodes, messages) {
 }
 
 /** @type {(message: Unsent, result: any) => Outcome} */
-function outcomeOf({ account, text }, { status, detail }) {
-  // After a 409, a message with this id is published. A client in another language may have written its numbers differently.
-  if (status === 202 || status === 409) return "sent";
+function outcomeOf({ account, text, isInReceipt }, { status, detail }) {
+  // In a receipt, the id is random. After a 409, the message is published, with its numbers written differently.
+  if (status === 202 || (status === 409 && isInReceipt)) return "sent";
   if (status >= 500 || status === 429) return "failed";
   console.error(`onceward: the event ${/"eventId": ?"([\w.-]+)"/.exec(text)?.[1]} of the account ${JSON.stringify(account)} is not published: ${detail}`);
   return "refused";

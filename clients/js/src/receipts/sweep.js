@@ -2,7 +2,7 @@
 
 import { Unavailable } from "../errors.js";
 import { post, sendEvents } from "./sending.js";
-import { DELETE, MARK_SENT, UNSENT } from "./table.js";
+import { DELETE, MARK_SENT, REFUSED, UNSENT } from "./table.js";
 import { runAlone } from "./transaction.js";
 
 /** @import { Swept } from "../../index.js" */
@@ -19,7 +19,7 @@ export async function sweep(table, isStopped = () => false) {
   for (let names = ["", "", ""], rows; !isStopped() && (rows = await runAlone(table, UNSENT, names)).length > 0; ) {
     /** @type {string[][]} */
     const lists = rows.map(({ unsent }) => JSON.parse(unsent, keepingDigits).map((/** @type {unknown} */ message) => JSON.stringify(message)));
-    const outcomes = await post(table.nodes, rows.flatMap(({ account }, at) => lists[at].map((text) => ({ account, text }))));
+    const outcomes = await post(table.nodes, rows.flatMap(({ scope, account }, at) => lists[at].map((text) => ({ account, text, isInReceipt: scope !== REFUSED }))));
     if (outcomes.includes("failed")) throw new Unavailable("the cluster has not taken all events");
     const marks = rows.map(({ scope, account, key, unsent }, at) => {
       const left = lists[at].filter(() => outcomes.shift() === "refused");

@@ -26,7 +26,7 @@ const WAIT_MAX_MS = 10_000;
 /** Beyond this, the table that was used least recently is left until its next receipt. */
 const JOBS_MAX = 1_000;
 /** Lambda, Vercel, Cloud Run and Azure Functions may freeze a process once it has responded. */
-const IS_SERVERLESS = ["AWS_LAMBDA_FUNCTION_NAME", "VERCEL", "K_SERVICE", "FUNCTIONS_WORKER_RUNTIME"].some(variable);
+export const IS_SERVERLESS = ["AWS_LAMBDA_FUNCTION_NAME", "VERCEL", "K_SERVICE", "FUNCTIONS_WORKER_RUNTIME"].some(variable);
 
 /** @type {{ jobs: Map<unknown, Job>, isLooping: boolean, hasFake: boolean }} The jobs are in the order of their last use. */
 const sweeper = shared("sweeper", { jobs: new Map(), isLooping: false, hasFake: false });
@@ -38,7 +38,7 @@ const logFailure = rareLog("warn");
  * only imports the app. So middleware doesn't call this at setup.
  * @param {Table} table
  * @param {string} [location] What `LOCATE` returns. Only a receipt or an event knows it. A request may have no tenant, and so no table.
- * @returns {Sender | undefined} There is none where the process may be frozen after a response, or the cluster is a fake.
+ * @returns {Sender | undefined} There is none where nothing may outlive a request, or the cluster is a fake.
  */
 export function keepSwept({ nodes, database, schema }, location) {
   if (!sharesIo || (sweeper.hasFake && nodes.hasOwnFetch)) return undefined;
@@ -52,7 +52,7 @@ export function keepSwept({ nodes, database, schema }, location) {
   jobs.set(name, job);
   if (jobs.size > JOBS_MAX) jobs.delete(jobs.keys().next().value);
   if (!sweeper.isLooping) void loop();
-  return IS_SERVERLESS ? undefined : job.sender;
+  return job.sender;
 }
 
 /** A fake cluster would swallow real events. Tests may wrap its `fetch`, so no client with that option sweeps from here on. */

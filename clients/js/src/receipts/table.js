@@ -61,7 +61,13 @@ export function store(receipt, events) {
   return `${INTO} SELECT * FROM (VALUES (${rows.join("), (")})) AS rows WHERE txid_current()::text = $${first + 3 * events + 1} ${update}`;
 }
 
-export const ADD_EVENT = `${INTO} VALUES (${event(0)}) RETURNING ${LOCATION}, (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema`;
+/**
+ * Only a transaction that has written has an id, so this inserts nothing where it would be committed by itself. The schema
+ * comes with its database, so that a sender in another database fails.
+ */
+export const ADD_EVENT = `${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned() IS NOT NULL
+  RETURNING ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema AS schema`;
+export const ASSIGN_ID = "SELECT txid_current()::text AS status";
 
 /** @type {(condition: string, rows: number) => string} A page of unsent rows. `bytes` counts those up to each row. */
 const page = (condition, rows) => `SELECT scope, account, key, unsent, bytes::text FROM (
@@ -93,7 +99,7 @@ export const COLUMNS = new Map([
   [ADD_EVENT, ["location", "schema"]],
   [READ, ["fingerprint", "response"]],
   ...[EVENTS_AFTER, EVENTS_OF, UNSENT].map((statement) => /** @type {[string, string[]]} */ ([statement, OF_PAGE])),
-  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => /** @type {[string, string[]]} */ ([statement, ["status"]])),
+  ...[ASSIGN_ID, OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => /** @type {[string, string[]]} */ ([statement, ["status"]])),
 ]);
 
 /** @type {(statement: string, schema?: string) => string} `schema` is quoted. Without one, the search path finds the table. */

@@ -3,10 +3,11 @@
 // A caller calls `open`, does the work, and calls `commit`. On every other way out, it calls `discard`.
 
 import { rareLog } from "../log.js";
+import { sleep } from "../retries.js";
 import { rowOf } from "./events.js";
 import { stateOf, withAdvice } from "./errors.js";
 import { sendEvents } from "./sending.js";
-import { keepSwept } from "./sweeper.js";
+import { IS_SERVERLESS, keepSwept } from "./sweeper.js";
 import { IDENTIFY, OUTCOME, store } from "./table.js";
 import { OpenTransaction, runAlone } from "./transaction.js";
 
@@ -17,13 +18,17 @@ import { OpenTransaction, runAlone } from "./transaction.js";
 
 const POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
 const ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
+/** How long a serverless request without a key waits for its events, because it needs no cluster. */
+const KEYLESS_WAIT_MAX_MS = 500;
 const logUnused = rareLog("warn");
 
 export class Work {
   /** Whether the work has asked for the transaction. */
   isRequested = false;
-  /** @type {Sender | undefined} It is missing where nothing runs in the background. */
+  /** @type {Sender | undefined} It is missing where nothing may run after the response. */
   sender;
+  /** @type {Sender | undefined} */
+  #retrying;
   #isCommitting = false;
   #transactionId = "";
 
@@ -57,7 +62,8 @@ export class Work {
   /** @param {{ id: string, location: string }} found The transaction and its table, as the database names them. */
   identify({ id, location }) {
     this.#transactionId = id;
-    this.sender = keepSwept(this.table, location);
+    this.#retrying = keepSwept(this.table, location);
+    this.sender = IS_SERVERLESS ? undefined : this.#retrying;
   }
 
   /**
@@ -82,8 +88,8 @@ export class Work {
     }
     if (transaction.recipients.size === 0) return;
     if (this.sender) return this.sender.noteCommit();
-    // If this fails, the events are left to the sweep.
-    await Promise.allSettled([...transaction.recipients].map((account) => sendEvents(this.table, { account })));
+    const sending = Promise.all([...transaction.recipients].map((account) => sendEvents(this.table, { account }))).catch(() => this.#retrying?.noteCommit());
+    await (receipt ? sending : Promise.race([sending, sleep(KEYLESS_WAIT_MAX_MS)]));
   }
 
   /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't report that. So this checks the transaction's status. */

@@ -31,11 +31,14 @@ from ._plans import Usage, assign, usage
 from ._proxies import ProxiesOption
 from ._tokens import AsyncTokenOption, PathOption, Token, TokenOption
 from ._webhooks import Headers, handle_webhook
-from .receipts._databases import database_of
+from .receipts._databases import database_of, on_use
 from .receipts._once import once
 from .receipts._publish import publish
 from .receipts._sweep import Swept, sweep, unsent_age
 from .receipts._sweeper import finish_sweeping, sweep_in_background
+
+# A transaction that turns out to be `None` must not let its event leave by itself.
+_NO_TRANSACTION = object()
 
 
 class _Calls:
@@ -51,7 +54,7 @@ class _Calls:
         return client_address(request, self._nodes.proxies)
 
     def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None, transaction: Any) -> Steps[str]:
-        if transaction is not None:
+        if transaction is not _NO_TRANSACTION:
             return (yield from publish(self._nodes, app, event_type, payload, event_id, transaction))
         message = {"eventType": event_type, "eventId": as_name(event_id) or uuid.uuid4().hex, "payload": plain_json(payload)}
         (message,) = with_application(as_name(app), [message])
@@ -222,7 +225,7 @@ class Onceward(_Calls):
         """
         return self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease, renew_for))
 
-    def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None, transaction: Any = None) -> str:
+    def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None, transaction: Any = _NO_TRANSACTION) -> str:
         """Sends a message to the endpoints of an application, and returns its id. The same `event_id` is sent once.
 
         `transaction` is a session or connection of SQLAlchemy, or an alias of Django inside `atomic`. The event is then a row in
@@ -262,9 +265,10 @@ class AsyncOnceward(_Calls):
         self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=True, on_fail_open=on_fail_open, proxies=proxies)
         if database is not None:
             self._connections.on_new_loop = partial(sweep_in_background, self._nodes, database_of(database, is_async=True))
-            # Without a running loop, the sweep starts with `async with` or the first call.
+            # Without a running loop, the sweep starts with `async with`, the first call or the database's first use.
             with suppress(RuntimeError):
                 self._connections.enter_loop()
+            on_use(database, self._connections)
 
     async def close(self) -> None:
         self._connections.on_new_loop = lambda: None
@@ -349,7 +353,7 @@ class AsyncOnceward(_Calls):
     ) -> bool:
         return await self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease, renew_for))
 
-    async def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None, transaction: Any = None) -> str:
+    async def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None, transaction: Any = _NO_TRANSACTION) -> str:
         return await self._connections.run(self._publish(app, event_type, payload, event_id, transaction))
 
     async def put_policy(self, name: str, **policy: Any) -> None:

@@ -19,6 +19,8 @@ from onceward_client.django import idempotent
 url = urlsplit(till.DATABASE)
 database = {"ENGINE": "django.db.backends." + url.scheme.replace("sqlite", "sqlite3"), "NAME": url.path[1:]}
 database |= {"HOST": url.hostname, "PORT": url.port, "USER": url.username, "ATOMIC_REQUESTS": till.KIND == "django-atomic"}
+if "sqlite" in url.scheme:
+    database["OPTIONS"] = {"transaction_mode": os.environ.get("TRANSACTION_MODE")}
 KEYS = "onceward_client.django.Idempotency"
 LOGIN = ["django.contrib.sessions.middleware.SessionMiddleware", "django.contrib.auth.middleware.AuthenticationMiddleware"]
 settings.configure(

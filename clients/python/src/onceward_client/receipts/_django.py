@@ -196,6 +196,11 @@ class DjangoTransaction(Transaction):
         is_in_memory = getattr(connections[self._alias], "is_in_memory_db", bool)()
         return None if _is_in_test() or is_in_memory else (self._alias, _Sweeping(self._alias, is_async, is_early))
 
+    def bears_other_writers(self) -> bool:
+        # By default, a block that has read can't wait for SQLite's write lock, and fails at once.
+        mode = connections[self._alias].settings_dict["OPTIONS"].get("transaction_mode") or ""
+        return self.dialect != "sqlite" or mode.upper() in ("IMMEDIATE", "EXCLUSIVE")
+
 
 class _Sweeping(DjangoTransaction):
     """It runs outside of the threads of requests, where nothing else would close its connection."""

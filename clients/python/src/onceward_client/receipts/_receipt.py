@@ -74,7 +74,8 @@ class Receipt:
         try:
             found: Found = yield self.transaction.step(self._take)
             schema = self.transaction.schema if found is Found.NOTHING else self.transaction.schema or None
-            self._wake = sweep_in_background(held.nodes, self.transaction, schema)
+            wake = sweep_in_background(held.nodes, self.transaction, schema)
+            self._wake = wake if self.transaction.bears_other_writers() else None
             # While this process slept, another may have done the work, and its receipt may have been swept.
             if found is Found.NOTHING and (yield from self._is_lost(after=self._lease)):
                 found = Found.OTHER_ATTEMPT

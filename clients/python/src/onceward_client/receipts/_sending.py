@@ -28,6 +28,8 @@ class Event(NamedTuple):
     account: str
     #: The JSON object as it is stored, so that its numbers keep their digits.
     text: str
+    #: Its id is then random. After a 409, it is published, with its numbers written differently.
+    is_in_receipt: bool = False
 
 
 class Result(Enum):
@@ -53,7 +55,7 @@ class Overtaken(Exception):
 def post(request: Request, events: Sequence[Event]) -> Steps[list[Result]]:
     """Returns the result of each event, and logs those that are refused."""
     call = Call("POST", "/v1/messages", about=(events[0].account,))
-    messages = ",".join(f'{{"account":{to_json(account)},{text[1:]}' for account, text in events)
+    messages = ",".join(f'{{"account":{to_json(account)},{text[1:]}' for account, text, _ in events)
     call.content = to_bytes(f'{{"messages":[{messages}]}}')
     response = yield from request(call)
     if response.status_code == 200:
@@ -69,8 +71,7 @@ def post(request: Request, events: Sequence[Event]) -> Steps[list[Result]]:
 
 
 def _result(event: Event, status: int, reason: object) -> Result:
-    # A 409 says that the event's id is published.
-    if status in (202, 409):
+    if status == 202 or (status == 409 and event.is_in_receipt):
         return Result.PUBLISHED
     if status == 429 or not 400 <= status < 500:
         return Result.UNSENT

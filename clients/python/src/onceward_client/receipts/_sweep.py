@@ -92,7 +92,7 @@ def _publish_other_rows(nodes: Nodes, transaction: Transaction, swept: Swept, is
             # An event whose key this cluster doesn't know may be that of another cluster's app.
             if not is_own and (scope == _table.REFUSED or (yield from _is_unknown(nodes, account, key))):
                 continue
-            events = [Event(account, text) for text in _texts_of(unsent)]
+            events = [Event(account, text, scope != _table.REFUSED) for text in _texts_of(unsent)]
             results = (yield from post(nodes.request, events)) if events else []
             swept.published += results.count(Result.PUBLISHED)
             swept.refused += results.count(Result.REFUSED)

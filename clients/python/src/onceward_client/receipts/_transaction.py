@@ -79,6 +79,10 @@ class Transaction(ABC):
         rows = self.execute("{visible}")
         return rows[0][0] if rows else None
 
+    def bears_other_writers(self) -> bool:
+        """False if a write in the background could make the application's transactions fail."""
+        return True
+
     def start_work(self, row: Mapping[str, Any]) -> None:  # noqa: B027
         """Hands the transaction to the caller's work, which must not be able to end it."""
 

@@ -50,6 +50,8 @@ class CallersConnection(OwnTransaction, CallersTransaction):
         # A receipt has checked that, and would take a look at the driver for a write.
         if not _is_in_receipt(connection) and _is_autocommit(connection):
             raise RuntimeError(_AUTOCOMMIT)
+        if not (_is_in_receipt(connection) or isinstance(self._binds[0], Connection)):
+            hooks.warn_if_dropped(given, connection)
         pool, is_translated = connection.engine.pool, connection.get_execution_options().get("schema_translate_map")
         if self.dialect == "postgresql" and (is_translated or pool not in _in_path):
             if self.execute("{visible}"):
