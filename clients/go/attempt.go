@@ -18,6 +18,9 @@ type Attempt struct {
 	binding      *binding
 	stopRenewing func()
 	stopWatching func()
+	// caller is the context from which the work's is detached, and cancelWork cancels the work's.
+	caller     context.Context
+	cancelWork func()
 	// header and path are those of the request, which an inner layer recognises by them.
 	header http.Header
 	path   string
@@ -60,6 +63,7 @@ func requestAttemptOf(ctx context.Context) *Attempt {
 // enter returns the context of the attempt's work, which its caller can't cancel. Call cancel when the work has returned.
 func (a *Attempt) enter(caller context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := detach(caller)
+	a.caller, a.cancelWork = caller, cancel
 	a.stopWatching = a.held.watchPool(caller, cancel)
 	ctx, a.binding = bind(context.WithValue(ctx, attemptKey{}, a), a.held)
 	return ctx, cancel

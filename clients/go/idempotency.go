@@ -16,7 +16,8 @@ import (
 // Optional. Otherwise its requests with an attempt get 500. The outer layer's When can leave the route out. A handler's
 // sub-request with the same context shares its attempt if it meets an equal layer and has no other key.
 //
-// The context of a request with an attempt is not cancelled when its client hangs up. It keeps its values and its deadline.
+// The context of a request with an attempt is not cancelled when its client hangs up, unless it has no key and has flushed.
+// It keeps its values and its deadline.
 //
 // Each handler must write a status or a body. Otherwise its receipt is rolled back, and without one its retries get 409.
 // In a program that contains Gin, a 200 with a receipt must also call Write, except behind an adapter.

@@ -31,6 +31,22 @@ func (k *keyLayer) beginKeyless(r *http.Request) (*Attempt, reply) {
 	return &Attempt{layer: k, held: held, stopRenewing: func() { limit.Stop() }}, reply{}
 }
 
+// beginKeylessStream ends the transaction at the first Flush, and lets the rest of the response pass. No retry can get
+// that rest, so the handler's context ends as soon as nobody receives it.
+func (r *recorder) beginKeylessStream() {
+	r.finish()
+	r.giveUpKeeping()
+	if r.isReplaced {
+		r.attempt.cancelWork()
+	}
+	context.AfterFunc(r.attempt.caller, func() {
+		// The handler's context has the deadline itself.
+		if isCancelled(r.attempt.caller) {
+			r.attempt.cancelWork()
+		}
+	})
+}
+
 // serveInsideKeyless is serveInside for an outer attempt without a key. Only its transaction and its account can differ.
 func (k *keyLayer) serveInsideKeyless(outer *Attempt, account string, w http.ResponseWriter, r *http.Request, next http.Handler) {
 	differences := namesOf(map[string]bool{

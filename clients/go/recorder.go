@@ -123,7 +123,9 @@ func (r *recorder) FlushError() error {
 		return http.NewResponseController(r.ResponseWriter).Flush()
 	}
 	r.WriteHeader(http.StatusOK)
-	if r.attempt.hasOpenReceipt() {
+	if r.attempt.hasOpenReceipt() && r.attempt.held.isKeyless {
+		r.beginKeylessStream()
+	} else if r.attempt.hasOpenReceipt() {
 		if r.attempt.layer.logged.flushDeferred.isDue(logEvery) {
 			r.attempt.held.warn("onceward: with a Database, Flush sends nothing, because the response waits for its commit")
 		}

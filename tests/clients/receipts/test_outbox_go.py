@@ -170,6 +170,22 @@ def test_without_a_key_a_request_commits_by_the_rules_of_a_receipt(kind, start):
 
 
 @pytest.mark.parametrize("kind", IN_GO)
+def test_without_a_key_the_first_flush_ends_the_transaction_and_begins_a_stream(kind, start):
+    app = start(kind)
+    for status, count in [(200, 1), (402, 0)]:
+        headers = {"x-user": (ref := name()), "x-status": str(status)}
+        with http.stream("POST", f"{app.url}/optional/stream?ref={ref}", headers=headers) as answer:
+            lines = answer.iter_lines()
+            assert (answer.status_code, next(lines), next(lines)) == (status, "first", "done: true published: false")
+            until(lambda: is_drained(app.database))
+            assert (len(paid := app.database.payments(ref)), messages(ref), f"{ref} has" in app.log()) == (count, paid, False)
+        until(lambda: f"{ref} has written: true" in app.log())
+    answer = post(app, "optional/stream", ref := name(), status=200, sql=at_commit("SELECT fail(40001)"))
+    assert (answer.status_code, answer.json()["code"], f"{ref} has written: false" in app.log()) == (409, "in_progress", True)
+    assert_unpaid(app, ref)
+
+
+@pytest.mark.parametrize("kind", IN_GO)
 def test_without_a_key_an_inner_layer_keeps_its_rules(kind, start):
     app = start(kind, CONNECTIONS="1")
     for path, status in [("pay", 400), ("optional/required", 400), ("optional/different", 500), ("optional/optional", 201)]:

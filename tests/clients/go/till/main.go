@@ -191,8 +191,10 @@ func pay(w http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
 	}
 	respond(w, status, made, nil)
-	// No client may see the status before the commit.
-	must(0, http.NewResponseController(w).Flush())
+	// No client with a key may see the status before the commit.
+	if attempt.Key() != "" {
+		must(0, http.NewResponseController(w).Flush())
+	}
 }
 
 func respond(w http.ResponseWriter, status int, body any, err error) {

@@ -3,10 +3,13 @@ package main
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"net/http"
+	"strconv"
 
 	"onceward"
 )
@@ -27,6 +30,7 @@ func addOutbox(mux *http.ServeMux, database onceward.Database, pool statements, 
 		w.WriteHeader(http.StatusAccepted)
 	})
 	mux.Handle("POST /optional", optional(pay))
+	mux.Handle("POST /optional/stream", optional(payAndStream))
 	mux.HandleFunc("POST /steps", func(w http.ResponseWriter, r *http.Request) {
 		serveSteps(w, r, pool, step{Steps: stepsOf(r)})
 	})
@@ -40,6 +44,22 @@ func addOutbox(mux *http.ServeMux, database onceward.Database, pool statements, 
 	mux.HandleFunc("POST /shutdown", func(w http.ResponseWriter, r *http.Request) {
 		respond(w, http.StatusOK, nil, client.Shutdown(r.Context()))
 	})
+}
+
+// payAndStream flushes a payment, reports what works afterwards, and then waits for the end of its context.
+func payAndStream(w http.ResponseWriter, r *http.Request) {
+	ctx, made := r.Context(), must(insert(r))
+	must(0, onceward.AttemptOf(ctx).Publish("payment.created", made))
+	w.WriteHeader(must(strconv.Atoi(r.Header.Get("x-status"))))
+	must(fmt.Fprintln(w, "first"))
+	w.(http.Flusher).Flush()
+	isDone := errors.Is(txOf(ctx).exec(ctx, "SELECT 1"), sql.ErrTxDone)
+	_, err := fmt.Fprintln(w, "done:", isDone, "published:", onceward.AttemptOf(ctx).Publish("late", made) == nil)
+	w.(http.Flusher).Flush()
+	if isDone {
+		<-ctx.Done()
+	}
+	log.Print(made.Ref, " has written: ", err == nil)
 }
 
 func payPlainly(r *http.Request, pool statements) (made payment, err error) {
