@@ -2378,9 +2378,9 @@ function store(receipt, events) {
   return `${INTO} SELECT * FROM (VALUES (${rows.join("), (")})) AS rows WHERE txid_current()::text = $${first + 3 * events + 1} ${update}`;
 }
 __name(store, "store");
-var ADD_EVENT = `${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned() IS NOT NULL
-  RETURNING ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema AS schema`;
-var ASSIGN_ID = "SELECT txid_current()::text AS status";
+var ADD_EVENT = `WITH added AS (${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned()::text LIKE $4 RETURNING tableoid AS id)
+  SELECT txid_current()::text AS id, ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, added.id, 0)).schema AS schema
+  FROM (VALUES (1)) AS always LEFT JOIN added ON true`;
 var page = /* @__PURE__ */ __name((condition, rows) => `SELECT scope, account, key, unsent, bytes::text FROM (
   SELECT *, sum(octet_length(unsent)) OVER (ORDER BY scope, account, key) AS bytes FROM (
   SELECT scope, account, key, unsent FROM onceward_receipts WHERE unsent IS NOT NULL AND ${condition} ORDER BY scope, account, key LIMIT ${rows}
@@ -2402,13 +2402,13 @@ var COLUMNS = new Map([
   [TAKE, ["id", "location"]],
   [IDENTIFY, ["id", "location"]],
   [LOCATE, ["location"]],
-  [ADD_EVENT, ["location", "schema"]],
+  [ADD_EVENT, ["id", "location", "schema"]],
   [READ, ["fingerprint", "response"]],
   ...[EVENTS_AFTER, EVENTS_OF, UNSENT].map((statement) => (
     /** @type {[string, string[]]} */
     [statement, OF_PAGE]
   )),
-  ...[ASSIGN_ID, OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
+  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
     /** @type {[string, string[]]} */
     [statement, ["status"]]
   ))
@@ -3111,9 +3111,10 @@ async function publishIn(nodes, transaction, { account, eventType, payload, even
   const run3 = own ? own.rowsOfWork : rowsIn(transaction);
   const database = own?.database ?? nodes.database;
   if (database === void 0) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
-  const add = /* @__PURE__ */ __name(async () => (await run3(ADD_EVENT, rowOf(message, 0)))[0], "add");
-  const added2 = await add() ?? await run3(ASSIGN_ID, []).then(add);
-  if (added2 === void 0) throw new TypeError(ALLOWED2);
+  const add = /* @__PURE__ */ __name(async (id) => (await run3(ADD_EVENT, [...rowOf(message, 0), id]))[0], "add");
+  const first = await add("%");
+  const added2 = first.schema ? first : await add(first.id);
+  if (!added2.schema) throw new TypeError(ALLOWED2);
   if (own) own.recipients.add(String(message.account));
   else keepSwept({ nodes, database, schema: added2.schema }, added2.location)?.noteInsert();
 }
@@ -4713,6 +4714,7 @@ function hold(response, attempt, earlier) {
   let head;
   const chunks = [];
   let length = 0;
+  const heldMax = attempt.key === void 0 ? 0 : BODY_BYTES_MAX;
   let hasEnded2 = false;
   let silence;
   let hasLeft = false;
@@ -4727,7 +4729,7 @@ function hold(response, attempt, earlier) {
     if (state !== "collecting") return;
     state = "storing";
     clearTimeout(silence);
-    const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;
+    const isUndone = attempt.hasReceipt && !isWhole && length <= heldMax;
     let reply = await (head && !isUndone ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : void 0) : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));
     if (isUndone) reply ??= HANDLER_FAILED;
     state = "released";
@@ -4781,7 +4783,7 @@ function hold(response, attempt, earlier) {
     write(...args) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") process.nextTick(args.at(-1));
-      if (length > BODY_BYTES_MAX) finish(false);
+      if (length > heldMax) finish(false);
       watchSilence();
       return state !== "storing";
     },
@@ -4789,7 +4791,7 @@ function hold(response, attempt, earlier) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") response.once("finish", args.at(-1));
       hasEnded2 = true;
-      finish(length <= BODY_BYTES_MAX);
+      finish(length <= heldMax);
       return response;
     }
   };
@@ -5423,7 +5425,7 @@ async function run2(attempt, request, handle, earlier) {
       return attempt.error = thrown;
     });
     refuseProxy(response, "idempotency", () => attempt.release());
-    body = await read(response.body, BODY_BYTES_MAX);
+    body = await read(attempt.key === void 0 ? null : response.body, BODY_BYTES_MAX);
   } catch (error) {
     attempt.error = error;
     const reply2 = await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
@@ -5439,6 +5441,7 @@ async function run2(attempt, request, handle, earlier) {
     });
     return reply;
   }
+  if (attempt.key === void 0) return response;
   if (rest === void 0) return new Response(first.length > 0 ? first : null, response);
   const whole = new ReadableStream({
     start: /* @__PURE__ */ __name((stream) => stream.enqueue(first), "start"),

@@ -9,6 +9,7 @@ import { promisify } from "node:util";
 import express from "express";
 import { Onceward } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/express";
+import * as ofFetch from "onceward-client/fetch";
 import { newPool } from "./apps/manual.mjs";
 import * as orms from "./apps/orms.mjs";
 
@@ -102,6 +103,41 @@ test("a savepoint takes its event with it, and a connection outside of a transac
     await sleep(400);
   });
   assert.deepEqual(await sent(account), [{ n: 1 }]);
+});
+
+test("an event doesn't land in the transaction of its connection's next user", async (context) => {
+  const [onceward, account, transaction] = [clientOf(context, NODES, { database: pool }), name(), await pool.connect()];
+  context.after(() => transaction.release());
+  let hasEnded = false;
+  const query = async (...statement) => {
+    const result = await transaction.query(...statement);
+    if (!hasEnded) await transaction.query("ROLLBACK; BEGIN; SELECT txid_current()");
+    hasEnded = true;
+    return result;
+  };
+  await transaction.query("BEGIN");
+  await assert.rejects(onceward.publish(account, "lost", {}, { transaction: { query } }), /transaction must be/);
+  await transaction.query("COMMIT");
+  assert.deepEqual(await sent(account), []);
+});
+
+test("a stream without a key begins before it ends, once its transaction is committed", async (context) => {
+  const [onceward, account, options] = [clientOf(context, NODES), name(), { account: () => account, database: pool, required: false }];
+  const server = express().post("/", idempotency(onceward, options), (request, response) => {
+    attemptOf(request).publish("begun", {});
+    response.write("first");
+  }).listen(0, "127.0.0.1");
+  context.after(() => server.close().closeAllConnections());
+  await once(server, "listening");
+  const handler = ofFetch.idempotency(onceward, options)((request) => {
+    ofFetch.attemptOf(request).publish("begun", {});
+    return new Response(new ReadableStream({ start: (stream) => stream.enqueue(Buffer.from("first")) }));
+  });
+  for (const call of [fetch, handler]) {
+    const { body } = await call(new Request(`http://127.0.0.1:${server.address().port}`, { method: "POST" }));
+    assert.equal(Buffer.from((await body.getReader().read()).value).toString(), "first");
+  }
+  assert.deepEqual(await sent(account), [{}, {}]);
 });
 
 test("a backlog of several pages keeps its order while several senders race", async (context) => {

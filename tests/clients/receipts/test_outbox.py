@@ -566,17 +566,35 @@ def test_an_async_client_of_a_module_sweeps_once_the_app_uses_its_database(datab
     asyncio.run(serve())
 
 
-def test_django_refuses_a_sqlite_whose_writes_the_sender_could_fail(tmp_path):
+def test_a_sweep_leaves_no_connection_in_an_engine_that_was_disposed(database, monkeypatch):
+    monkeypatch.setattr("onceward_client.receipts._sweeper.TICK", 2)
+    engine = create_async_engine(database.url.replace("postgresql", "postgresql+asyncpg"))
+    client = AsyncOnceward(NODES, database=engine)
+
+    async def task():
+        await (await engine.connect()).close()
+        await engine.dispose()
+        await asyncio.sleep(3)
+        return engine.pool.checkedin()
+
+    assert asyncio.run(task()) == 0
+    asyncio.run(client.close())
+
+
+def test_on_sqlite_django_has_no_other_writer_after_its_commit(tmp_path):
+    account = name()
     script = f"""
-import sys
 from django.conf import settings
 from django.db import connection, transaction
 from onceward_client import Onceward, receipts
-database = {{"ENGINE": "django.db.backends.sqlite3", "NAME": "{tmp_path}/db", "OPTIONS": {{"transaction_mode": sys.argv[1]}}}}
-settings.configure(DATABASES={{"default": database}})
-connection.cursor().execute(receipts.MIGRATION[0])
-with transaction.atomic():
-    Onceward({NODES}).publish("{name()}", "paid", {{}}, transaction="default")
+settings.configure(DATABASES={{"default": {{"ENGINE": "django.db.backends.sqlite3", "NAME": "{tmp_path}/db"}}}})
+receipts._sweeper.TICK = receipts._publish._WAIT_MAX = 100
+client, cursor = Onceward({NODES}), connection.cursor()
+cursor.execute(receipts.MIGRATION[0])
+for _ in range(20):
+    with transaction.atomic():
+        assert not cursor.execute("SELECT 1 FROM onceward_receipts").fetchall()
+        client.publish("{account}", "paid", {{}}, transaction="default")
 """
-    runs = [subprocess.run([sys.executable, "-c", script, mode], capture_output=True) for mode in ("DEFERRED", "IMMEDIATE")]
-    assert [(run.returncode, b"transaction_mode" in run.stderr) for run in runs] == [(1, True), (0, False)]
+    subprocess.run([sys.executable, "-c", script], check=True)
+    assert len(messages(account)) == 20

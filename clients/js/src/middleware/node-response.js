@@ -48,6 +48,8 @@ export function hold(response, attempt, earlier) {
   /** @type {Buffer[]} */
   const chunks = [];
   let length = 0;
+  // Without a key nothing is stored, so a stream begins with its first bytes.
+  const heldMax = attempt.key === undefined ? 0 : BODY_BYTES_MAX;
   let hasEnded = false;
   /** @type {NodeJS.Timeout | undefined} */
   let silence;
@@ -66,7 +68,7 @@ export function hold(response, attempt, earlier) {
     state = "storing";
     clearTimeout(silence);
     // With a receipt, a response that breaks off is rolled back, so nothing of it may be sent.
-    const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;
+    const isUndone = attempt.hasReceipt && !isWhole && length <= heldMax;
     let reply = await (head && !isUndone
       ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : undefined)
       : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));
@@ -123,7 +125,7 @@ export function hold(response, attempt, earlier) {
     write(...args) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") process.nextTick(args.at(-1));
-      if (length > BODY_BYTES_MAX) finish(false);
+      if (length > heldMax) finish(false);
       watchSilence();
       return state !== "storing";
     },
@@ -131,7 +133,7 @@ export function hold(response, attempt, earlier) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") response.once("finish", args.at(-1));
       hasEnded = true;
-      finish(length <= BODY_BYTES_MAX);
+      finish(length <= heldMax);
       return response;
     },
   };

@@ -3,7 +3,7 @@
 import { Outbox } from "../messages.js";
 import { ALLOWED, rowsIn } from "./libraries.js";
 import { keepSwept } from "./sweeper.js";
-import { ADD_EVENT, ASSIGN_ID, UNSENT_AGE } from "./table.js";
+import { ADD_EVENT, UNSENT_AGE } from "./table.js";
 import { openTransactions, runAlone } from "./transaction.js";
 
 /** @import { Message } from "../messages.js" */
@@ -33,9 +33,10 @@ export async function publishIn(nodes, transaction, { account, eventType, payloa
   const run = own ? own.rowsOfWork : rowsIn(transaction);
   const database = own?.database ?? nodes.database;
   if (database === undefined) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
-  const add = async () => (await run(ADD_EVENT, rowOf(message, 0)))[0];
-  const added = (await add()) ?? (await run(ASSIGN_ID, []).then(add));
-  if (added === undefined) throw new TypeError(ALLOWED);
+  const add = async (/** @type {string} */ id) => (await run(ADD_EVENT, [...rowOf(message, 0), id]))[0];
+  const first = await add("%");
+  const added = first.schema ? first : await add(first.id);
+  if (!added.schema) throw new TypeError(ALLOWED);
   if (own) own.recipients.add(String(message.account));
   else keepSwept({ nodes, database, schema: added.schema }, added.location)?.noteInsert();
 }

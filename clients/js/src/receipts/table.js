@@ -62,12 +62,14 @@ export function store(receipt, events) {
 }
 
 /**
- * Only a transaction that has written has an id, so this inserts nothing where it would be committed by itself. The schema
- * comes with its database, so that a sender in another database fails.
+ * It inserts the event only if the transaction has an id that is like `$4`. One that hasn't written has none, and neither has
+ * a statement that would be committed by itself. Then it assigns the id, with which a second try finds the same transaction.
+ *
+ * The schema comes with its database, so that a sender in another database fails.
  */
-export const ADD_EVENT = `${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned() IS NOT NULL
-  RETURNING ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, tableoid, 0)).schema AS schema`;
-export const ASSIGN_ID = "SELECT txid_current()::text AS status";
+export const ADD_EVENT = `WITH added AS (${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned()::text LIKE $4 RETURNING tableoid AS id)
+  SELECT txid_current()::text AS id, ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, added.id, 0)).schema AS schema
+  FROM (VALUES (1)) AS always LEFT JOIN added ON true`;
 
 /** @type {(condition: string, rows: number) => string} A page of unsent rows. `bytes` counts those up to each row. */
 const page = (condition, rows) => `SELECT scope, account, key, unsent, bytes::text FROM (
@@ -96,10 +98,10 @@ export const COLUMNS = new Map([
   [TAKE, ["id", "location"]],
   [IDENTIFY, ["id", "location"]],
   [LOCATE, ["location"]],
-  [ADD_EVENT, ["location", "schema"]],
+  [ADD_EVENT, ["id", "location", "schema"]],
   [READ, ["fingerprint", "response"]],
   ...[EVENTS_AFTER, EVENTS_OF, UNSENT].map((statement) => /** @type {[string, string[]]} */ ([statement, OF_PAGE])),
-  ...[ASSIGN_ID, OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => /** @type {[string, string[]]} */ ([statement, ["status"]])),
+  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => /** @type {[string, string[]]} */ ([statement, ["status"]])),
 ]);
 
 /** @type {(statement: string, schema?: string) => string} `schema` is quoted. Without one, the search path finds the table. */

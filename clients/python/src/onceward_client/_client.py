@@ -31,11 +31,11 @@ from ._plans import Usage, assign, usage
 from ._proxies import ProxiesOption
 from ._tokens import AsyncTokenOption, PathOption, Token, TokenOption
 from ._webhooks import Headers, handle_webhook
-from .receipts._databases import database_of, on_use
+from .receipts._databases import database_of
 from .receipts._once import once
 from .receipts._publish import publish
 from .receipts._sweep import Swept, sweep, unsent_age
-from .receipts._sweeper import finish_sweeping, sweep_in_background
+from .receipts._sweeper import finish_sweeping, follow_loops, sweep_in_background
 
 # A transaction that turns out to be `None` must not let its event leave by itself.
 _NO_TRANSACTION = object()
@@ -264,11 +264,12 @@ class AsyncOnceward(_Calls):
         self._connections = AsyncConnections(route)
         self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=True, on_fail_open=on_fail_open, proxies=proxies)
         if database is not None:
-            self._connections.on_new_loop = partial(sweep_in_background, self._nodes, database_of(database, is_async=True))
+            transaction = database_of(database, is_async=True)
+            self._connections.on_new_loop = partial(sweep_in_background, self._nodes, transaction)
             # Without a running loop, the sweep starts with `async with`, the first call or the database's first use.
             with suppress(RuntimeError):
                 self._connections.enter_loop()
-            on_use(database, self._connections)
+            follow_loops(self._nodes, transaction, self._connections.enter_loop)
 
     async def close(self) -> None:
         self._connections.on_new_loop = lambda: None

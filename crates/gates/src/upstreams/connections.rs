@@ -34,18 +34,21 @@ pub type UpstreamOrigin = (Scheme, Authority);
 pub struct UpstreamConnection {
     requests: http1::SendRequest<Body>,
     driver: ConnectionDriver,
-    /// Whether the connection has been authenticated as one user, and so must not be reused for others.
+    /// Whether it must not be reused: it was opened for one call, or has been authenticated as one user.
     is_private: bool,
 }
 
 impl UpstreamConnection {
-    pub async fn handshake(stream: impl Read + Write + Unpin + Send + 'static) -> hyper::Result<UpstreamConnection> {
+    pub async fn handshake(
+        stream: impl Read + Write + Unpin + Send + 'static,
+        is_private: bool,
+    ) -> hyper::Result<UpstreamConnection> {
         let mut http = http1::Builder::new();
         // A proxy may accept and fix these flaws in a response (RFC 9112, 5.1 and 5.2).
         http.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         http.max_buf_size(HEAD_BYTES_HARD_MAX).max_headers(RESPONSE_HEADERS_MAX);
         let (requests, driver) = http.handshake(IgnoreWriteAfterClose(stream)).await?;
-        Ok(UpstreamConnection { requests, driver: ConnectionDriver::new(driver.with_upgrades()), is_private: false })
+        Ok(UpstreamConnection { requests, driver: ConnectionDriver::new(driver.with_upgrades()), is_private })
     }
 
     /// Sends a request. The error returns the request if no part of it was sent.

@@ -20,10 +20,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody},
-    http::{
-        HeaderMap, HeaderValue, Method, Request, StatusCode, Uri,
-        header::{CONNECTION, HOST},
-    },
+    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header::HOST},
 };
 use connections::{UpstreamConnection, UpstreamOrigin, UpstreamResponse};
 use futures::future::BoxFuture;
@@ -160,9 +157,8 @@ impl UpstreamClient {
     pub async fn call(
         &self,
         target: &UpstreamTarget,
-        mut request: Request<Body>,
+        request: Request<Body>,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         self.send_with_failover(target, request, false).await
     }
 
@@ -262,7 +258,7 @@ impl UpstreamClient {
         });
         let connecting = HttpsConnector::from((tcp, self.tls.clone())).oneshot(address);
         let stream = timeout(limit, connecting).await.map_err(|_| timeout_error(limit))??;
-        Ok(UpstreamConnection::handshake(stream).await?)
+        Ok(UpstreamConnection::handshake(stream, is_single_use).await?)
     }
 }
 

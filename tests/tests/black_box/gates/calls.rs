@@ -246,7 +246,7 @@ async fn idempotent_request_is_refused_before_the_upstream_call_if_the_buffer_is
 }
 
 #[tokio::test]
-async fn keyed_calls_leave_no_port_taken_and_under_takeover_share_a_connection() {
+async fn keyed_calls_leave_no_port_taken() {
     let (cluster, api) = (cluster().nodes(1).start().await, Receiver::start().await);
     let route = |rule| json!({"path": format!("/{rule}"), "idempotency": {"on_lease_expiry": rule}});
     put_gate(&cluster, &api, json!([route("hold"), route("takeover")])).await;
@@ -262,8 +262,8 @@ async fn keyed_calls_leave_no_port_taken_and_under_takeover_share_a_connection()
             post(&cluster.gates()[0], path, &format!("{path}{number}"), "1").await.unwrap().expect_status(200);
         }
         assert!(taken_ports() < 50, "{path}: {}", taken_ports());
-        let closes = api.deliveries(path).iter().filter(|call| call.headers.contains_key("connection")).count();
-        assert_eq!(closes, if path == "/hold" { 100 } else { 0 });
+        // After `Connection: close`, some servers end a response by closing, so a broken one would look whole.
+        assert!(api.deliveries(path).iter().all(|call| !call.headers.contains_key("connection")));
     }
 }
 

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from typing import Any
-from weakref import ref
 
-from .._connections import AsyncConnections
 from .._libraries import is_instance
 from ._transaction import CallersTransaction, Transaction
 
@@ -52,25 +49,6 @@ def database_of(database: Any, is_async: bool) -> Transaction:
         allowed = 'an alias of Django like "default", or an engine, a sessionmaker or a session of SQLAlchemy'
         raise TypeError(f"database must be {allowed}, not {database!r}")
     return transaction_of(database, is_async)
-
-
-def on_use(database: Any, connections: AsyncConnections) -> None:
-    """Lets a client enter each event loop in which the application takes a connection of this database."""
-    if isinstance(database, str):
-        return
-    from sqlalchemy import event
-
-    weak = ref(connections)
-
-    def enter(_connection: object) -> None:
-        # A thread has no running loop.
-        with suppress(RuntimeError):
-            if alive := weak():
-                alive.enter_loop()
-
-    transaction: Any = database_of(database, is_async=True)
-    for bind in transaction._binds:
-        event.listen(bind.engine, "engine_connect", enter)
 
 
 def callers_transaction(given: Any, is_async: bool, is_fake: bool) -> CallersTransaction:

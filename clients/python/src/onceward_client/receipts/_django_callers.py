@@ -12,11 +12,6 @@ from ._django import DjangoTransaction
 from ._django_blocks import is_in_block, is_to_commit
 from ._transaction import CallersTransaction, Transaction, Wake
 
-_DEFERRED = (
-    "on SQLite, the sender of events could make your writes fail with 'database is locked': add "
-    '"OPTIONS": {"transaction_mode": "IMMEDIATE"} to the database\'s settings'
-)
-
 
 class CallersBlock(DjangoTransaction, CallersTransaction):
     def __init__(self, alias: str, is_async: bool) -> None:
@@ -27,8 +22,6 @@ class CallersBlock(DjangoTransaction, CallersTransaction):
             raise RuntimeError(
                 f"publish needs a transaction that can commit: call it inside `with transaction.atomic({self._alias!r}):`"
             )
-        if not self.bears_other_writers() and self.for_sweeper(is_async=False, is_early=False):
-            raise RuntimeError(_DEFERRED)
 
     def wake_at_commit(self, wake: Wake) -> None:
         transaction.on_commit(lambda: wake(None), self._alias)

@@ -14,6 +14,9 @@ from ._events import insert_events
 from ._sending import send_blocking
 from ._sweeper import sweeper_of
 
+# How long a commit waits for the cluster if the sweep can send its events later.
+_WAIT_MAX = 0.5
+
 
 def publish(nodes: Nodes, app: Any, event_type: str, payload: Any, event_id: Any, given: Any) -> Steps[str]:
     event_id = checked_event_id(event_id) or uuid.uuid4().hex
@@ -23,10 +26,11 @@ def publish(nodes: Nodes, app: Any, event_type: str, payload: Any, event_id: Any
     def insert() -> None:
         transaction.join()
         transaction.schema = insert_events(nodes, transaction, [message])
-        if wake := sweeper and sweeper.add(transaction, transaction.schema):
+        wake = sweeper and sweeper.add(transaction, transaction.schema)
+        if wake and transaction.bears_other_writers():
             transaction.wake_at_commit(wake)
         else:
-            transaction.send_at_commit(partial(send_blocking, nodes))
+            transaction.send_at_commit(partial(send_blocking, nodes, _WAIT_MAX if wake else None))
 
     yield transaction.step(insert)
     return str(event_id)

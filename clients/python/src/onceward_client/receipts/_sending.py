@@ -123,18 +123,18 @@ def send_now(nodes: Nodes, transaction: Transaction, request: Request | None = N
         log.warning("some events are left to the sweep: %s", error)
 
 
-def send_blocking(nodes: Nodes, transaction: Transaction) -> None:
+def send_blocking(nodes: Nodes, deadline: float | None, transaction: Transaction) -> None:
     """`send_now` for a library's commit hook, which can't await. The transaction's steps must block."""
-    take(send_now(nodes, transaction, partial(_request_blocking, nodes)))
+    take(send_now(nodes, transaction, partial(_request_blocking, nodes, deadline)))
 
 
-def _request_blocking(nodes: Nodes, call: Call) -> Steps[Response]:
+def _request_blocking(nodes: Nodes, deadline: float | None, call: Call) -> Steps[Response]:
     async def request() -> object:
-        return await nodes.run(nodes.request(call))
+        return await nodes.run(nodes.request(call, deadline))
 
     def in_own_loop() -> object:
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(asyncio.run, request()).result()
 
-    response: Response = yield Work(in_own_loop if nodes.is_async else lambda: nodes.run(nodes.request(call)))
+    response: Response = yield Work(in_own_loop if nodes.is_async else lambda: nodes.run(nodes.request(call, deadline)))
     return response

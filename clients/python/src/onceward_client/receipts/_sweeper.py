@@ -134,6 +134,10 @@ class Sweeper:
         if self._has_events():
             log.warning("the client ends before its events are sent: they stay in the database, for the next sweep")
 
+    def postpone(self) -> None:
+        for table in self._tables.copy().values():
+            table.due_at = monotonic() + SWEEP_EVERY
+
     def stop(self) -> None:
         self._is_stopped = True
         self._ring()
@@ -256,6 +260,25 @@ def sweeper_of(nodes: Nodes) -> Sweeper | None:
         if pid != runtime[0] or (loop and loop.is_closed()):
             sweepers.pop((pid, loop), None)
     return sweepers.setdefault(runtime, Sweeper(nodes, runtime[1]))
+
+
+def follow_loops(nodes: Nodes, transaction: Transaction, enter_loop: Callable[[], None]) -> None:
+    """Lets an asynchronous client enter each event loop in which the application uses its database."""
+    client, entering = weakref.ref(nodes), weakref.WeakMethod(enter_loop)
+
+    def enter() -> None:
+        # A thread has no running loop.
+        with suppress(RuntimeError):
+            if function := entering():
+                function()
+
+    def postpone() -> None:
+        # The loop may be about to end. A connection that a sweep opened now would be of no use in the next loop.
+        with suppress(RuntimeError):
+            if (alive := client()) and (sweeper := sweeper_of(alive)):
+                sweeper.postpone()
+
+    transaction.listen(enter, postpone)
 
 
 def _runtime_of(nodes: Nodes) -> _Runtime:

@@ -79,6 +79,9 @@ class Transaction(ABC):
         rows = self.execute("{visible}")
         return rows[0][0] if rows else None
 
+    def listen(self, on_use: Callable[[], None], on_disposal: Callable[[], None]) -> None:  # noqa: B027
+        """The functions are to be called when the application takes a connection of this database, and when it closes all."""
+
     def bears_other_writers(self) -> bool:
         """False if a write in the background could make the application's transactions fail."""
         return True

@@ -287,6 +287,7 @@ async fn polling_endpoint_has_no_url_and_returns_signed_messages() {
     );
     let headers: Vec<&String> = first["headers"].as_object().unwrap().keys().collect();
     let expected = [
+        "onceward-event-type",
         "onceward-sequence",
         "svix-id",
         "svix-signature",

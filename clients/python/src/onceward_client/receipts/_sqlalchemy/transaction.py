@@ -112,6 +112,11 @@ class OwnTransaction(Transaction):
         other._detaches = self._detaches
         return other
 
+    def listen(self, on_use: Callable[[], None], on_disposal: Callable[[], None]) -> None:
+        for bind in self._binds:
+            event.listen(bind.engine, "engine_connect", lambda _: on_use())
+            event.listen(bind.engine, "engine_disposed", lambda _: on_disposal())
+
     def for_sweeper(self, is_async: bool, is_early: bool) -> tuple[Hashable, Transaction] | None:
         engines: list[Any] = [bind.engine for bind in self._binds]
         # Other pools share one connection. And a test rolls back the transaction that it has around the receipt.
