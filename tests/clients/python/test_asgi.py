@@ -423,7 +423,7 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
 @pytest.mark.parametrize("has_event", [True, False])
 @pytest.mark.parametrize("work", ["committed", "open", "elsewhere"])
 @pytest.mark.parametrize("yields", ["nothing", "session", "engine", "unknown"])
-def test_a_response_with_events_waits_for_its_task_only_if_nothing_shows_a_commit(app, keyed_router, cluster, engine, yields, work, has_event):
+def test_events_delay_a_response_only_if_nothing_shows_a_commit(app, keyed_router, cluster, engine, yields, work, has_event):
     session, sent, at_task = Session(engine), [], []
 
     def opened():

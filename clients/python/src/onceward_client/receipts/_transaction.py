@@ -150,6 +150,8 @@ class Transaction(ABC):
                     other.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
                     # If the database loses this commit, the next sweep repeats it.
                     other.execute("SET LOCAL synchronous_commit = off")
+                    # A frozen process must not keep the rows of events locked.
+                    other.execute("SET LOCAL idle_in_transaction_session_timeout = 5000")
                     if not waits_for_locks:
                         other.execute("SET LOCAL lock_timeout = 1")
                 result = function(other)
