@@ -251,8 +251,15 @@ def messages():
     for name, longest in [("payload_retention_period", 90), ("payload_retention_hours", 2160)]:
         svix("message.create", "made", event_type="a", payload={}, **{name: longest})
         svix.refuses("message.create", name, "made", event_type="a", payload={}, **{name: longest + 1})
+        svix.refuses_in_batch("made", name, longest + 1)
     for name, value in [("deliver_at", datetime.now(timezone.utc)), ("transformations_params", {"headers": {"a": "b"}})]:
         svix.refuses("message.create", name, "made", event_type="a", payload={}, **{name: value})
+        svix.refuses_in_batch("made", name, value)
+    for _ in range(2):
+        batch = [fields | {"event_id": "b"}, {"event_type": "batched", "payload": {}}]
+        svix("message.create_batch", "made", messages=batch, idempotency_key="batch")
+    shows(svix("message.get", "made", "b", with_content=True), batch[0])
+    assert len(svix("message.list", "made", event_types=["batched"]).data) == 1
     svix("message.expunge_content", "made", made.id)
     assert svix("message.get", "made", "e", with_content=True).payload == {"expired": True}
 

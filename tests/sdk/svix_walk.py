@@ -84,6 +84,7 @@ class Walk:
         assert not rest, f"{call} has no {rest}"
         answer = node[call](*arguments)
         nested = [f"application.{name}" for name in given.get("application", {})]
+        nested += [f"messages.{name}" for message in given.get("messages", ()) for name in message]
         self.tried.update((call, name) for name in ["", *given, *nested])
         return answer
 
@@ -96,6 +97,12 @@ class Walk:
         rows = listed("Parameters that are refused")
         assert any(call in calls and parameter in names for calls, names, _ in rows), f"{call}: {parameter} is not listed"
         self.tried.add((call, parameter))
+
+    def refuses_in_batch(self, app, name, value):
+        """Checks that the error names this field of a message."""
+        error = error_of(lambda: self("message.create_batch", app, messages=[{"event_type": "a", "payload": {}, name: value}]))
+        assert error.status_code == 422 and name.replace("_", "") in str(error.detail).lower(), (name, error)
+        self.tried.add(("message.create_batch", f"messages.{name}"))
 
     def finish(self):
         """Checks that each call was tried with each of its parameters, or is listed as missing and refused as such."""

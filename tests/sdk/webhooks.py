@@ -19,8 +19,6 @@ from svix.api import (
     ApplicationIn,
     ApplicationListOptions,
     ApplicationPatch,
-    BatchCreateMessagesIn,
-    BatchMessageIn,
     EndpointHeadersIn,
     EndpointIn,
     EndpointPatch,
@@ -187,11 +185,6 @@ def messages(node, run, app, came):
     assert len({message.id for message in cancelled}) == 1, cancelled
     refused(422, lambda: node().message.create(uid, MessageIn(event_type="invoice.paid", payload={"n": 2}), key))
     assert node().message.get(uid, f"e1-{run}").id == sent.id
-    bulk = node().application.create(ApplicationIn(name="bulk")).id
-    batch = BatchCreateMessagesIn(messages=[BatchMessageIn(event_type="a", payload={"n": n}) for n in range(3)])
-    node().message.create_batch(bulk, batch)
-    assert [message.payload["n"] for message in node().message.list(bulk, MessageListOptions(with_content=True)).data] == [2, 1, 0]
-    node().application.delete(bulk)
     listed = node().message.list(uid, MessageListOptions(event_types=["invoice.paid"]))
     assert [message.id for message in listed.data] == [sent.id], listed
 

@@ -95,9 +95,10 @@ def test_an_event_exists_if_and_only_if_its_transaction_and_its_savepoint_commit
     ids = run(app, event(to, 1, id="own"), {"steps": [event(to, 2), FAIL]}, {"steps": [event(to, 3)]}, event(to, 4))
     assert numbers_when_drained(app, to) == [1, 3, 4]
     assert ids[0] == "own" and onceward.request("GET", f"/api/v1/app/{to}/msg/{ids[3]}").json()["payload"] == {"n": 4}
-    # An id that is published already is no reason to keep a row.
-    run(app, event(to, 5, id="own"))
-    assert (numbers_when_drained(app, to), app.database.rows("SELECT 1 FROM onceward_receipts")) == ([1, 3, 4], [])
+    # A true repeat is no reason to keep a row, but another event with the same id is.
+    run(app, event(to, 1, id="own"), event(to, 5, id="own"))
+    until(lambda: app.database.rows("SELECT scope FROM onceward_receipts") == [("onceward:refused",)])
+    assert numbers(to) == [1, 3, 4]
 
 
 @with_each_driver

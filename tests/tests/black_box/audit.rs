@@ -13,7 +13,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 use crate::{WAIT_MAX, command, until};
 
 /// The operations that are not audited although their method is not GET.
-const DATA_TRAFFIC: [&str; 17] = [
+const DATA_TRAFFIC: [&str; 19] = [
     "/v1/idempotency-batch",
     "/v1/limits/check",
     "/v1/limits/batch",
@@ -28,7 +28,9 @@ const DATA_TRAFFIC: [&str; 17] = [
     "/v1/gates/{gate}/explain",
     "/v1/gates/{gate}/account",
     "/v1/configuration/diff",
+    "/v1/messages",
     "/api/v1/app/{app_id}/msg",
+    "/api/v1/app/{app_id}/msg/batch",
     "/api/v1/app/{app_id}/endpoint/{endpoint_id}/send-example",
     "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/commit",
 ];

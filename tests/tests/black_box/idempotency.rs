@@ -233,7 +233,7 @@ async fn response_up_to_the_size_limit_replays_exactly_and_a_larger_one_leaves_t
     let too_large = [
         response(200, json!({}), &"x".repeat(BODY_MAX + 1), None),
         response(200, json!({}), &base64_of_zeros(BODY_MAX + 1), Some("base64")),
-        response(200, json!({ "X": "v".repeat(8 << 10) }), "", None),
+        response(200, json!({ "X": "v".repeat(32 << 10) }), "", None),
         response(200, json!({}), &"x".repeat(8 << 20), None),
     ];
     for (n, response) in too_large.into_iter().enumerate() {

@@ -152,6 +152,8 @@ const OPERATIONS: &[(&str, &str, RequiredAuth)] = &[
     ("POST", "/api/v1/background-task/{task_id}/resume", Unbound("webhooks")),
     ("POST", "/api/v1/event-type/import/openapi", Unbound("webhooks")),
     ("POST", "/api/v1/app/{app_id}/msg", Permission("publish")),
+    ("POST", "/api/v1/app/{app_id}/msg/batch", Permission("publish")),
+    ("POST", "/v1/messages", Permission("publish")),
     ("GET", "/api/v1/app/{app_id}/msg/{msg_id}", Permission("publish")),
     ("GET", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint", Permission("publish")),
     ("GET", "/api/v1/app/{app_id}/msg/{msg_id}/attempt/{attempt_id}", Permission("publish")),

@@ -234,7 +234,8 @@ async fn checks_support_costs_plans_and_leases_and_messages_support_ids() {
     let error = onceward.put_policy("api?x", &json!({ "rate": "1/s" })).await.unwrap_err();
     assert!(error.to_string().contains("a-z"), "{error}");
     cluster.api(1).create_app("shop").await;
-    assert!(onceward.publish("shop/msg?", "order.paid", "order-1", &json!({})).await.is_err());
+    onceward.publish("shop/msg?", "order.paid", "order-1", &json!({})).await.unwrap();
+    cluster.api(2).get("/api/v1/app/shop%2Fmsg%3F/msg/order-1").await.expect_status(200);
     let id = onceward.publish_message("shop", "order.paid", "order-1", &json!({})).await.unwrap();
     assert_eq!(cluster.api(2).get(&format!("/api/v1/app/shop/msg/{id}")).await.json()["eventId"], "order-1");
     concurrent_checks_admit_exactly_the_limit(&onceward).await;

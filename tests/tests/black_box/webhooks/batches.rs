@@ -69,7 +69,7 @@ async fn racing_batches_keep_each_accounts_order_while_nodes_are_killed() {
 
 #[tokio::test]
 async fn each_message_has_its_own_result_also_before_an_upgrade_is_finished() {
-    let (secret, receiver) = ("a token of this test for the account ann", Receiver::start().await);
+    let (secret, receiver) = ("a-token-of-this-test-for-the-account-ann", Receiver::start().await);
     let tokens = json!([
         {"name": "admin", "secret": TOKEN, "role": "admin"},
         {"name": "ann", "secret": secret, "rights": ["publish"], "account": "ann"},
@@ -77,7 +77,8 @@ async fn each_message_has_its_own_result_also_before_an_upgrade_is_finished() {
     for format in [LAST_RELEASED_FORMAT, LAST_RELEASED_FORMAT + 1] {
         let builder = cluster().nodes(1).set("node.max_format", i64::from(format));
         let cluster = builder.set("auth.tokens", toml::Value::try_from(&tokens).unwrap()).start().await;
-        let (api, path) = (cluster.api(1), format!("/{format}"));
+        let with_token = |token| ApiClient::with_token(cluster.api(1).url, token, Ipv4Addr::LOCALHOST.into());
+        let (api, of_ann, path) = (with_token(TOKEN), with_token(secret), format!("/{format}"));
         api.create_app("ann").await;
         api.create_endpoint("ann", &receiver, &path, json!({})).await;
         let changed = |name: &str, value: Value| {
@@ -98,7 +99,6 @@ async fn each_message_has_its_own_result_also_before_an_upgrade_is_finished() {
         ];
         assert_eq!(statuses(&api, &messages).await, [202, 202, 409, 400, 400, 400, 400, 202, 202]);
         api.webhooks_get("/app/a%20new%2Faccount/msg/0").await.expect_status(200);
-        let of_ann = ApiClient::with_token(api.url.clone(), secret, Ipv4Addr::LOCALHOST.into());
         assert_eq!(statuses(&of_ann, &[message("bob", 0), message("ann", 2)]).await, [403, 202]);
         for count in [0, 1_001] {
             let refused =
