@@ -130,7 +130,7 @@ func handle(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	if script.Padding > 0 {
-		w.Header().Set("x-padding", strings.Repeat("a", script.Padding))
+		w.Header().Set("x-padding", strings.Repeat("x", script.Padding))
 	}
 	for _, header := range script.Headers {
 		// Each character stands for one byte.

@@ -37,7 +37,7 @@ async function handle(request, body) {
   if (script.release) attemptOf(request).release();
   if (script.crash) throw new Error("the handler crashes");
   const headers = { "content-type": "application/json", ...Object.fromEntries(script.headers) };
-  if ("padding" in script) headers["x-padding"] = "a".repeat(script.padding);
+  if ("padding" in script) headers["x-padding"] = "x".repeat(script.padding);
   return { status: script.status, headers, body: "size" in script ? Buffer.alloc(script.size, 255) : Buffer.from(JSON.stringify(result)) };
 }
 

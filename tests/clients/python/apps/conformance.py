@@ -53,7 +53,7 @@ def handle(headers, body, attempt, cost):
     if "crash" in script:
         raise RuntimeError("the handler crashes")
     if "padding" in script:
-        script["headers"].append(("x-padding", "a" * script["padding"]))
+        script["headers"].append(("x-padding", "x" * script["padding"]))
     content = b"\xff" * script["size"] if "size" in script else json.dumps(result).encode()
     return content, script["status"], {"content-type": "application/json", **dict(script["headers"])}
 

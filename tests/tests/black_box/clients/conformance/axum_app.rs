@@ -95,7 +95,7 @@ async fn handle(State(bank): State<ApiClient>, request: Request) -> Response {
     let run = bank.get(&format!("/{}", header(&head, "x-order").unwrap())).await.json();
     let result = json!({ "run": run, "length": length, "encoding": header(&head, "accept-encoding") });
     let mut headers: Vec<(String, String)> = from_value(script["headers"].clone()).unwrap();
-    headers.extend(script["padding"].as_u64().map(|bytes| ("x-padding".into(), "a".repeat(bytes as usize))));
+    headers.extend(script["padding"].as_u64().map(|bytes| ("x-padding".into(), "x".repeat(bytes as usize))));
     let attempt = head.extensions.get::<Attempt>();
     let crash = || std::panic::resume_unwind(Box::new("the handler crashes"));
     match (script["event"].as_str(), attempt) {
