@@ -194,6 +194,8 @@ def test_publish_raises_in_the_handler_and_the_other_events_are_stored(app, clus
             request.environ["onceward.attempt"].publish("paid", [payload.pop("n")])
         with pytest.raises(ValueError, match="option `database`"):
             request.environ["onceward.attempt"].publish("paid", {}, account="bob")
+        with pytest.raises(TypeError, match="recipient"):
+            request.environ["onceward.attempt"].publish("paid", {}, account=None)
         return "paid"
 
     assert (app.test_client().post("/", headers=KEYED).text, cluster.messages) == ("paid", {"ann": [("paid", {"n": 1})]})

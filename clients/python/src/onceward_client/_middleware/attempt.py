@@ -20,6 +20,9 @@ from .stored import to_stored
 # The client repeats its request at another URL, with the same key.
 REDIRECTS = (307, 308)
 
+# The default recipient. None is refused, or an event for a missing seller would go to the caller.
+_CALLER = object()
+
 _RAISED = "a handler was rolled back for an exception: return the %d instead, or call keep() before you raise"
 _AGAIN = "send it again with the same Idempotency-Key"
 IN_PROGRESS = problem(
@@ -50,7 +53,7 @@ class Attempt:
         self._is_disputed = False
         self._stop_renewing = held.nodes.start(held.renew(settings.lease, RENEW_MAX))
 
-    def publish(self, event_type: str, payload: Any, account: Any = None) -> None:
+    def publish(self, event_type: str, payload: Any, account: Any = _CALLER) -> None:
         """Publishes an event to the account's endpoints, in the same step that stores a response below 500.
 
         With the option `database`, `account` may name another recipient than the caller.
@@ -58,7 +61,7 @@ class Attempt:
         """
         if self._has_ended or self._is_committed():
             raise RuntimeError("the response of this attempt is already stored; publish events before the handler answers")
-        self._add_message(self.account if account is None else checked_account(account), event_type, payload)
+        self._add_message(self.account if account is _CALLER else checked_account(account), event_type, payload)
 
     def _add_message(self, account: str, event_type: str, payload: Any) -> None:
         if account != self.account:
