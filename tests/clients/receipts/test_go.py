@@ -197,8 +197,9 @@ def test_the_service_of_the_readme_pays_once(postgres, started, tmp_path):
 
     assert [until(lambda: pay(5, "wrong")).status_code, until(lambda: pay(-5)).status_code] == [401, 400]
     paid = {"id": 1, "amount": 5}
+    event = {"type": "payment.created", "data": paid}
     assert [until(lambda: pay(5)).json() for _ in range(2)] == [paid] * 2
-    assert database.rows("SELECT id, amount FROM payments") == [(1, 5)] and until(lambda: paid in messages("ann"))
+    assert database.rows("SELECT id, amount FROM payments") == [(1, 5)] and until(lambda: event in messages("ann"))
 
 
 def test_the_recipes_of_the_readme_commit_with_their_receipts_or_not_at_all(postgres, tmp_path):

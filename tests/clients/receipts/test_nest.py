@@ -36,12 +36,16 @@ def payments(app):
     return [{"id": number, "amount": amount} for number, amount in app.database.rows("SELECT id, amount FROM payments")]
 
 
+def announced(user):
+    return [event["data"] for event in until(lambda: messages(user))]
+
+
 def test_the_user_of_a_guard_has_their_own_keys_and_their_own_limit(postgres, started):
     app, ann, bob = started(App("nest", postgres("nest"))), name(), name()
     assert pay(app, "").status_code == 401
     first, again, other = retry(app, ann), retry(app, ann), retry(app, bob)
     assert (first.status_code, again.status_code, again.json()) == (201, 201, first.json())
-    assert [first.json(), other.json()] == payments(app) == messages(ann) + messages(bob)
+    assert [first.json(), other.json()] == payments(app) == announced(ann) + announced(bob)
     assert retry(app, ann, amount=2).status_code == 422
     until(lambda: pay(app, ann).status_code == 429)
     assert (retry(app, bob).status_code, len(payments(app))) == (201, 2)
@@ -72,7 +76,7 @@ def test_a_service_writes_in_the_transaction_of_the_receipt(postgres, started):
         until(app.database.has_waiter)
         app.restart()
         assert (lost.result(), payments(app)) == (None, [])
-    assert [retry(app, user).json()] == payments(app) == until(lambda: messages(user))
+    assert [retry(app, user).json()] == payments(app) == announced(user)
 
 
 def test_the_limit_covers_a_stream_of_events(postgres, started, tmp_path):
