@@ -283,7 +283,7 @@ def engine(tmp_path):
 @under_uvicorn
 @pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task", "task after SQL", "task, other"])
 def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, cluster, engine, serve, kind):
-    rows, has_response = [], threading.Semaphore(0)
+    rows = []
 
     def session(idempotency_key: Annotated[str, Header()]):
         with Session(engine) as session:
@@ -298,7 +298,7 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
         if "other" in kind:
             with Session(engine) as own:
                 return own.commit()
-        assert has_response.acquire(timeout=100) and kind != "failing task"
+        assert kind != "failing task"
 
     @keyed_router.post("/", status_code=201)
     def pay(request: Request, tasks: BackgroundTasks):
@@ -308,13 +308,10 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
         return StreamingResponse(iter([b"a" * (300_000 if "long" in kind else 1), b"b"]), 201) if "stream" in kind else "paid"
 
     app.include_router(keyed_router, dependencies=[Depends(session)])
-    http, statuses = serve(app), []
-    for key in "bad", "good":
-        statuses.append(post_key(http, key))
-        has_response.release()
-        statuses.append(post_key(http, key))
-    # Without a key too, such a response leaves before the commit.
-    assert statuses == [500 if kind in ("plain", "stream", "task, other") else 201, 500, 201, 409 if "long" in kind else 201]
+    http = serve(app)
+    statuses = [post_key(http, key) for key in ("bad", "bad", "good", "good")]
+    # Without a key too, a long stream leaves before the commit.
+    assert statuses == [201 if "long" in kind else 500, 500, 201, 409 if "long" in kind else 201]
     assert (rows, cluster.messages) == (["good"], {"ann": [("paid", {"key": "good"})]})
 
 
@@ -421,9 +418,9 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
 
 
 @pytest.mark.parametrize("has_event", [True, False])
-@pytest.mark.parametrize("work", ["committed", "open", "elsewhere"])
+@pytest.mark.parametrize("work", ["committed", "open", "committed and open", "elsewhere"])
 @pytest.mark.parametrize("yields", ["nothing", "session", "engine", "unknown"])
-def test_events_delay_a_response_only_if_nothing_shows_a_commit(app, keyed_router, cluster, engine, yields, work, has_event):
+def test_no_client_has_a_response_before_its_events_are_stored(app, keyed_router, cluster, engine, yields, work, has_event):
     session, sent, at_task = Session(engine), [], []
 
     def opened():
@@ -435,8 +432,10 @@ def test_events_delay_a_response_only_if_nothing_shows_a_commit(app, keyed_route
     def pay(request: Request, tasks: BackgroundTasks):
         if work != "elsewhere":
             session.add(Order())
-        if work == "committed":
+        if "committed" in work:
             session.commit()
+        if work == "committed and open":
+            session.add(Order())
         if has_event:
             request.state.onceward.publish("paid", {})
         tasks.add_task(lambda: at_task.extend([bool(sent), bool(cluster.messages)]))
@@ -446,9 +445,8 @@ def test_events_delay_a_response_only_if_nothing_shows_a_commit(app, keyed_route
 
     app.include_router(keyed_router)
     assert asyncio.run(in_process(watched).post("/", headers=KEYED)).status_code == 200
-    waits = has_event and work == "elsewhere" and yields in ("nothing", "unknown")
-    is_stored = has_event and work != "open" and not waits
-    assert (at_task, len(cluster.messages)) == ([not waits, is_stored], has_event)
+    waits = has_event and ("open" in work or (work == "elsewhere" and yields in ("nothing", "unknown")))
+    assert (at_task, len(cluster.messages)) == ([not waits, has_event and not waits], has_event)
 
 
 @pytest.mark.parametrize("parts", [[300_001], [300_000, 1]])

@@ -27,8 +27,8 @@ _BODIES = ("http.response.body", "websocket.http.response.body")
 _LIMIT_HEADERS = {name.encode() for name in NAMES}
 
 _DELAYED = (
-    "%s %r responds only after its background tasks, because it has events and a dependency may yet commit. A kill "
-    "during a task loses them: publish them with `transaction`, or give the key a `database`"
+    "%s %r responds only after its background tasks, because it has events and a dependency may yet commit: "
+    "publish them with `transaction`, or give the key a `database`"
 )
 
 # An event loop keeps only weak references to its tasks.
@@ -181,8 +181,8 @@ class HeldResponse:
     """Holds a response back until it is stored. Until then, the application does not learn that the client has left.
 
     It is stored after the application's clean-up, which may commit. But the client can't wait for background tasks or a long
-    stream. Then it is stored at once, unless a transaction may be open. If one is, the client gets it first, since a kill
-    rolls the work back. If nothing can tell, a response with events waits for the tasks.
+    stream. Then it is stored at once, unless a transaction may be open. If one may be, the client gets the response first,
+    unless it has events: no client has a whole response whose events a kill could lose.
     """
 
     def __init__(self, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send) -> None:
@@ -269,8 +269,8 @@ class HeldResponse:
             await self._pass_on(last, None)
 
     def _must_be_stored_first(self) -> bool:
-        """Whether the client has to wait for the tasks. Otherwise it could have a response whose events a kill loses."""
-        if not (self._has_unstored_events() and self._commits.is_unknown()):
+        """Whether the client has to wait for the tasks."""
+        if not self._has_unstored_events():
             return False
         request = self._attempt._request
         self._key_handler.warnings.once(_DELAYED, request.method, request.path, subject=request.path)
@@ -289,10 +289,8 @@ class HeldResponse:
         self._end.append(message)
         if not message.get("more_body"):
             await self._look_for_transactions()
-            if not self._has_transaction:
+            if not (self._has_transaction and self._must_be_stored_first()):
                 await self.finish()
-            elif not self._must_be_stored_first():
-                await self._send_end()
 
     async def _send_end(self) -> None:
         with suppress(OSError):

@@ -49,19 +49,15 @@ class Commits:
 
     def is_open(self) -> bool:
         """Whether something may yet be committed."""
-        return self.has_writes() or any(self._has_transaction(value) is not False for value in list(self.yielded.values()))
+        return self.has_writes() or any(map(self._may_commit, list(self.yielded.values())))
 
-    def is_unknown(self) -> bool:
-        """Whether nothing shows if the work is committed."""
-        return any(self._has_transaction(value) is None for value in list(self.yielded.values()))
-
-    def _has_transaction(self, value: object) -> bool | None:
-        """Whether the exit of the dependency that has yielded this value has something to commit. `None` if it may."""
+    def _may_commit(self, value: object) -> bool:
+        """Whether the exit of the dependency that has yielded this value may have something to commit."""
         if (answer := has_transaction(value)) is not None:
             return answer and not any(value is reader for reader in self._readers)
         # A plain value can only hide the transaction of a library that finds its own connection.
         may_hide = not isinstance(value, str | int | dict | None) or is_driver_loaded()
-        return None if may_hide and not (self.has_written or self.has_writes()) else False
+        return may_hide and not self.has_written
 
 
 def watch_commits() -> None:

@@ -53,6 +53,7 @@ def has_written(connection: Any) -> bool:
 
 async def has_only_read(value: Any) -> bool:
     """Whether it is a connection or cursor of psycopg, which also begins a transaction to read, and that hasn't written."""
+    value = getattr(value, "driver_connection", value)
     connection = getattr(value, "connection", value)
     with suppress(Exception):
         if is_instance(connection, "psycopg", "AsyncConnection"):
