@@ -67,7 +67,8 @@ type Client struct {
 	onFailOpen func(policies []string)
 	proxies    proxies
 	// database is nil without Config.Database.
-	database Driver
+	database    Driver
+	ownDatabase ownDatabase
 	// mayTrace is true if the HTTP client may add the trace of a call's context.
 	mayTrace   bool
 	background tasks
@@ -81,8 +82,8 @@ type Client struct {
 	loggedUnwritten recently
 	// loggedExhausted says whether an exhausted pool has recently been logged.
 	loggedExhausted recently
-	// These say whether events that stay in their table have recently been logged.
-	loggedUnsent, loggedOtherDatabase recently
+	// loggedUnsent says whether events that stay in their table have recently been logged.
+	loggedUnsent recently
 
 	sweeperMu sync.Mutex
 	// sweeper is nil before the first Database, and after a shutdown.

@@ -16,8 +16,12 @@ const (
 )
 
 const (
-	insertInto = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, response, unsent, expires_at) VALUES `
+	insertInto = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, response, unsent, expires_at) `
 	eventRow   = `('onceward:events', $%d, (extract(epoch FROM statement_timestamp()) * 1000000)::bigint || $%d, '', '', $%d, ` + sqlNow + ` + 86400)`
+	// sqlIdentity tells databases apart, also those of one name on two servers, by whichever address they are reached.
+	sqlIdentity      = `md5(current_database() || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)`
+	identifyDatabase = `SELECT ` + sqlIdentity
+	anyDatabase      = "%"
 	// nameTable gives the full name of the table in the search_path. PostgreSQL refuses that name in any other database.
 	nameTable = `SELECT format('%I.%s.%I', current_database(), relnamespace::regnamespace, relname) FROM pg_class
 WHERE oid = 'onceward_receipts'::regclass`
@@ -42,14 +46,17 @@ AND (SELECT set_config('idle_in_transaction_session_timeout', '5s', true)) IS NO
 type query = func(ctx context.Context, statement string, arguments ...any) ([][]string, error)
 
 // insertEvents adds up to 100 events to a transaction in one statement, and returns the full name of the table that has them.
-func insertEvents(ctx context.Context, run query, events ...pendingEvent) (tableName string, err error) {
+// In a database with another identity, it adds none and returns [sql.ErrNoRows].
+func insertEvents(ctx context.Context, run query, identity string, events ...pendingEvent) (tableName string, err error) {
 	var rows []string
 	var arguments []any
 	for place, event := range events {
 		rows = append(rows, fmt.Sprintf(eventRow, 3*place+1, 3*place+2, 3*place+3))
 		arguments = append(arguments, event.account, fmt.Sprintf("%02dx%s", place, newID()), "["+string(event.message())+"]")
 	}
-	return onlyValue(run(ctx, insertInto+strings.Join(rows, ", ")+" RETURNING ("+nameTable+")", arguments...))
+	statement := fmt.Sprintf("%sSELECT * FROM (VALUES %s) AS events WHERE %s LIKE $%d RETURNING (%s)",
+		insertInto, strings.Join(rows, ", "), sqlIdentity, len(arguments)+1, nameTable)
+	return onlyValue(run(ctx, statement, append(arguments, identity)...))
 }
 
 // onlyValue returns the first column of the first row.

@@ -21,8 +21,8 @@ type SQLTx interface {
 // PublishTx inserts an event in your transaction, so it is sent if and only if that commits. It returns the event's ID, and
 // calls no node. app is the id or uid of an application, which is created if need be. For pgx, see the module onceward/pgx.
 //
-// The transaction must belong to [Config.Database], unless it is that of the receipt in ctx. If a node would refuse the
-// event, PublishTx returns an error and leaves the transaction as it is.
+// The transaction must belong to [Config.Database], unless it is that of the receipt in ctx. Otherwise, or if a node
+// would refuse the event, PublishTx returns an error and leaves the transaction as it is.
 func (c *Client) PublishTx(ctx context.Context, tx SQLTx, app string, event Event) (string, error) {
 	inner := sqlTxIn(tx)
 	if inner == nil {
@@ -69,7 +69,12 @@ func (c *Client) PublishDriverTx(ctx context.Context, tx DriverTx, app string, e
 	if err != nil {
 		return "", notPublished(event.Type, err)
 	}
-	name, err := insertEvents(ctx, tx.Query, pending)
+	var name string
+	if isInReceipt {
+		name, err = insertEvents(ctx, tx.Query, anyDatabase, pending)
+	} else {
+		name, err = c.insertInOwnDatabase(ctx, tx.Query, pending)
+	}
 	if err != nil {
 		return "", notPublished(event.Type, err)
 	}

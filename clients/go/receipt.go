@@ -154,7 +154,7 @@ func (h *heldKey) store(result outcome) error {
 		return err
 	}
 	if len(result.events) > 0 {
-		name, err := insertEvents(h.ctx, h.tx.Query, result.events...)
+		name, err := insertEvents(h.ctx, h.tx.Query, anyDatabase, result.events...)
 		if err != nil {
 			return err
 		}

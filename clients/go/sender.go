@@ -109,10 +109,7 @@ func (c *Client) sendNow(ctx context.Context, tables []table, wait time.Duration
 }
 
 func (c *Client) logUnsent(ctx context.Context, table table, err error) {
-	if isInOtherDatabase(err) && c.loggedOtherDatabase.isDue(sweepEvery) {
-		c.log().ErrorContext(ctx, "onceward: events are not sent, because PublishTx has got a transaction of another database than "+
-			"Config.Database. Use a client for each database", "table", table.name, "error", err)
-	} else if !isInOtherDatabase(err) && !errors.Is(err, ErrDatabaseClosed) && c.loggedUnsent.isDue(sweepEvery) {
+	if !errors.Is(err, ErrDatabaseClosed) && c.loggedUnsent.isDue(sweepEvery) {
 		c.log().WarnContext(ctx, "onceward: events can't be sent now, and stay in their table", "table", table.name, "error", err)
 	}
 }

@@ -53,9 +53,5 @@ func (t table) inTransaction(ctx context.Context, statements func(Transaction) e
 
 // isOutOfReach returns whether the pool is closed, or its database has no table of that name.
 func isOutOfReach(err error) bool {
-	return errors.Is(err, ErrDatabaseClosed) || sqlState(err) == "42P01" || isInOtherDatabase(err)
-}
-
-func isInOtherDatabase(err error) bool {
-	return sqlState(err) == "0A000"
+	return errors.Is(err, ErrDatabaseClosed) || sqlState(err) == "42P01" || sqlState(err) == "0A000"
 }

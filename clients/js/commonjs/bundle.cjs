@@ -1369,9 +1369,9 @@ var Memory = class {
   }
   /** @type {(name: string, windowMs: number, now: number) => Count} Returns the running count, or begins one. */
   count(name, windowMs, now) {
-    const known = this.#counts.get(name);
-    if (known && now < known.endsAt) return known;
-    if (!known && !this.#makeRoom()) this.#counts.dropOldest();
+    const known2 = this.#counts.get(name);
+    if (known2 && now < known2.endsAt) return known2;
+    if (!known2 && !this.#makeRoom()) this.#counts.dropOldest();
     const count = { used: 0, endsAt: now + windowMs };
     this.#counts.set(name, count);
     return count;
@@ -1503,10 +1503,10 @@ var KnownPolicies = class _KnownPolicies {
   note(results) {
     for (const result of results) {
       if (result.policy === void 0 || result.policy[0] === "=") continue;
-      const known = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { onUnavailable: "local", mayBeQuota: true });
-      known.onUnavailable = result.shadow ? "allow" : result.on_unavailable ?? "local";
+      const known2 = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { onUnavailable: "local", mayBeQuota: true });
+      known2.onUnavailable = result.shadow ? "allow" : result.on_unavailable ?? "local";
       const wasCounted = !result.degraded && result.allowed && result.remaining < result.limit;
-      if (result.period || wasCounted) known.mayBeQuota = Boolean(result.period);
+      if (result.period || wasCounted) known2.mayBeQuota = Boolean(result.period);
     }
   }
   /** @type {(policy: string) => OnUnavailable | undefined} What the last result said, if there was one. A shadow allows. */
@@ -1721,10 +1721,10 @@ var Node = class {
     this.index = index;
     this.authorization = authorization;
     const name = ca ? `${this.url} ${ca}` : this.url;
-    const known = fetch ? void 0 : byUrl.get(name);
-    this.transport = known?.transport ?? (fetch ? connect(this.url, fetch) : connect3(this.url, ca));
-    this.health = known?.health ?? new Health();
-    this.queues = known?.queues ?? new Queues();
+    const known2 = fetch ? void 0 : byUrl.get(name);
+    this.transport = known2?.transport ?? (fetch ? connect(this.url, fetch) : connect3(this.url, ca));
+    this.health = known2?.health ?? new Health();
+    this.queues = known2?.queues ?? new Queues();
     if (byUrl.size >= SHARED_MAX) byUrl.clear();
     if (!fetch) byUrl.set(name, this);
   }
@@ -2358,11 +2358,13 @@ var INTO = "INSERT INTO onceward_receipts (scope, account, key, fingerprint, exp
 var RECEIPT = `$1, $2, $3, $4, ${NOW} + $5::bigint, $6, NULL`;
 var LOCK = "pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0))";
 var LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
+var IDENTITY = "md5(current_database() || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)";
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
 var TAKE = `WITH taken AS (${INTO} SELECT ${RECEIPT} WHERE ${LOCK} ON CONFLICT DO NOTHING RETURNING 1) SELECT txid_current()::text AS id, ${LOCATION} FROM taken`;
 var TAKE_LOCK = `SELECT ${LOCK} AS taken, current_setting('transaction_isolation') AS isolation, txid_current()::text AS id, ${LOCATION}`;
 var IDENTIFY = `SELECT txid_current()::text AS id, ${LOCATION}`;
 var LOCATE = `SELECT ${LOCATION}`;
+var IDENTIFY_DATABASE = `SELECT ${IDENTITY} AS status`;
 var READ = `SELECT fingerprint, response FROM onceward_receipts WHERE ${NAMED}`;
 var LOOK_UP = `${READ} AND current_setting('transaction_isolation') = 'read committed'`;
 var OUTCOME = "SELECT txid_status($1::bigint) AS status";
@@ -2378,8 +2380,8 @@ function store(receipt, events) {
   return `${INTO} SELECT * FROM (VALUES (${rows.join("), (")})) AS rows WHERE txid_current()::text = $${first + 3 * events + 1} ${update}`;
 }
 __name(store, "store");
-var ADD_EVENT = `WITH added AS (${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned()::text LIKE $4 RETURNING tableoid AS id)
-  SELECT txid_current()::text AS id, ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, added.id, 0)).schema AS schema
+var ADD_EVENT = `WITH added AS (${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned()::text LIKE $4 AND ${IDENTITY} LIKE $5 RETURNING tableoid AS id)
+  SELECT txid_current()::text AS id, ${IDENTITY} AS identity, ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, added.id, 0)).schema AS schema
   FROM (VALUES (1)) AS always LEFT JOIN added ON true`;
 var page = /* @__PURE__ */ __name((condition, rows) => `SELECT scope, account, key, unsent, bytes::text FROM (
   SELECT *, sum(octet_length(unsent)) OVER (ORDER BY scope, account, key) AS bytes FROM (
@@ -2402,13 +2404,13 @@ var COLUMNS = new Map([
   [TAKE, ["id", "location"]],
   [IDENTIFY, ["id", "location"]],
   [LOCATE, ["location"]],
-  [ADD_EVENT, ["id", "location", "schema"]],
+  [ADD_EVENT, ["id", "identity", "location", "schema"]],
   [READ, ["fingerprint", "response"]],
   ...[EVENTS_AFTER, EVENTS_OF, UNSENT].map((statement) => (
     /** @type {[string, string[]]} */
     [statement, OF_PAGE]
   )),
-  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
+  ...[OUTCOME, IDENTIFY_DATABASE, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => (
     /** @type {[string, string[]]} */
     [statement, ["status"]]
   ))
@@ -2426,6 +2428,7 @@ __name(asTemplate, "asTemplate");
 var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
 var ignore = /* @__PURE__ */ __name(() => {
 }, "ignore");
+var borrowed = shared("borrowed", /* @__PURE__ */ new WeakSet());
 function checkOpen(isOpen) {
   if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
 }
@@ -2468,6 +2471,7 @@ var Pooled = class {
     const client = (await this.#pool.connect()).on("error", ignore);
     const sql = /* @__PURE__ */ __name(async (parts, ...values2) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values2)).rows, "sql");
     let isReusable = true;
+    borrowed.add(client);
     try {
       const results = await client.query(["BEGIN", ...this.#opening].join("; "));
       this.opened = [results].flat().slice(1).map(({ rows }) => rows);
@@ -2477,6 +2481,7 @@ var Pooled = class {
       await client.query("ROLLBACK").catch(() => isReusable = false);
       throw error;
     } finally {
+      borrowed.delete(client);
       if (isReusable) client.off("error", ignore);
       client.release(!isReusable);
     }
@@ -2884,6 +2889,27 @@ async function runAlone(table, statement, values2, { keepsLevel } = {}) {
 }
 __name(runAlone, "runAlone");
 
+// src/receipts/own-database.js
+var waitMsOf = /* @__PURE__ */ __name((nodes) => Math.min(Math.max(nodes.deadlineMs / 10, 500), 6e4), "waitMsOf");
+var known = /* @__PURE__ */ new WeakMap();
+var confirmedIdentity = /* @__PURE__ */ __name((nodes) => known.get(nodes)?.confirmed ?? "", "confirmedIdentity");
+async function checkIdentity(table, identity) {
+  const own = known.get(table.nodes) ?? { confirmed: "", checks: /* @__PURE__ */ new Map() };
+  known.set(table.nodes, own);
+  const isOther = own.checks.get(identity) ?? new Promise((resolve) => {
+    const timer = setTimeout2(resolve, waitMsOf(table.nodes), false);
+    void runAlone(table, IDENTIFY_DATABASE).catch(() => []).then(([found]) => {
+      clearTimeout2(timer);
+      if (found?.status === identity) own.confirmed = identity;
+      else own.checks.delete(identity);
+      resolve(found !== void 0 && found.status !== identity);
+    });
+  });
+  own.checks.set(identity, isOther);
+  if (await isOther) throw new TypeError("this transaction belongs to another database than the client's option database, from which events are sent: use a client for each database");
+}
+__name(checkIdentity, "checkIdentity");
+
 // src/receipts/sending.js
 async function sendEvents(table, { account, givesWay } = {}) {
   let [published, after, hasAdvanced, hasFailed] = [0, "", false, false];
@@ -3046,8 +3072,8 @@ function keepSwept({ nodes, database, schema }, location) {
   if (!sharesIo || sweeper.hasFake && nodes.hasOwnFetch) return void 0;
   const name = location === void 0 ? database : `${nodes.all[0].url} ${location}`;
   const table = { nodes, database: typeof database === "function" ? inThisContext(database) : database, schema };
-  const known = jobs.get(name);
-  const job = known && !hasEnded(known.sender.table) ? known : { sender: new Sender(table), dueAt: 0, isRunning: false, location };
+  const known2 = jobs.get(name);
+  const job = known2 && !hasEnded(known2.sender.table) ? known2 : { sender: new Sender(table), dueAt: 0, isRunning: false, location };
   job.sender.table = table;
   jobs.delete(name);
   jobs.set(name, job);
@@ -3111,9 +3137,13 @@ async function publishIn(nodes, transaction, { account, eventType, payload, even
   const run3 = own ? own.rowsOfWork : rowsIn(transaction);
   const database = own?.database ?? nodes.database;
   if (database === void 0) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
-  const add = /* @__PURE__ */ __name(async (id) => (await run3(ADD_EVENT, [...rowOf(message, 0), id]))[0], "add");
-  const first = await add("%");
-  const added2 = first.schema ? first : await add(first.id);
+  const add = /* @__PURE__ */ __name(async (...conditions) => (await run3(ADD_EVENT, [...rowOf(message, 0), ...conditions]))[0], "add");
+  if (borrowed.has(transaction)) throw new TypeError(ALLOWED2);
+  let added2 = await add("%", own ? "%" : confirmedIdentity(nodes));
+  if (!added2.schema) {
+    if (!own) await checkIdentity({ nodes, database }, added2.identity);
+    added2 = await add(added2.id, added2.identity);
+  }
   if (!added2.schema) throw new TypeError(ALLOWED2);
   if (own) own.recipients.add(String(message.account));
   else keepSwept({ nodes, database, schema: added2.schema }, added2.location)?.noteInsert();
@@ -3330,8 +3360,8 @@ __name(withRetryId, "withRetryId");
 function itemsOf(limits) {
   const items = [];
   for (const { policy, key, cost = 1 } of limits) {
-    const known = items.find((item) => item.policy === policy && item.key === key);
-    if (known) known.cost += cost;
+    const known2 = items.find((item) => item.policy === policy && item.key === key);
+    if (known2) known2.cost += cost;
     else items.push({ policy, key, cost });
   }
   return items;
@@ -5202,8 +5232,8 @@ var Limiter = class {
   async #check(call2) {
     const { body } = call2;
     const now = performance.now();
-    const known = this.#refusals.recall(body, now);
-    if (known) return known;
+    const known2 = this.#refusals.recall(body, now);
+    if (known2) return known2;
     const outcome = await this.#nodes.check(withRetryId(call2), this.#sendOptions);
     this.#refusals.note(body, now, outcome instanceof NodeResponse ? outcome : void 0);
     return outcome;
@@ -6021,14 +6051,14 @@ var Keys = class {
   /** @type {(body: Json) => Reply} */
   begin(body) {
     const name = nameOf2(body);
-    const known = this.#records.get(name);
-    const isRunning = known !== void 0 && import_node_perf_hooks.performance.now() < known.endsAt;
-    if (known && (isRunning || !known.completion)) {
-      if (known.begin.fingerprint !== body.fingerprint) return problem2(422, "fingerprint_mismatch", "the key was used for another request");
-      if (known.completion) return [200, { state: "completed", response: known.completion.response }];
-      if (isRunning && known.begin.attempt_id !== (body.attempt_id ?? "")) return problem2(409, "in_progress", "another attempt holds the key");
-      known.isIndeterminate = !isRunning && (known.isIndeterminate || [known.begin, body].some((begin2) => begin2.on_lease_expiry !== "takeover"));
-      if (known.isIndeterminate) return problem2(409, "indeterminate", "an earlier attempt ended without an outcome");
+    const known2 = this.#records.get(name);
+    const isRunning = known2 !== void 0 && import_node_perf_hooks.performance.now() < known2.endsAt;
+    if (known2 && (isRunning || !known2.completion)) {
+      if (known2.begin.fingerprint !== body.fingerprint) return problem2(422, "fingerprint_mismatch", "the key was used for another request");
+      if (known2.completion) return [200, { state: "completed", response: known2.completion.response }];
+      if (isRunning && known2.begin.attempt_id !== (body.attempt_id ?? "")) return problem2(409, "in_progress", "another attempt holds the key");
+      known2.isIndeterminate = !isRunning && (known2.isIndeterminate || [known2.begin, body].some((begin2) => begin2.on_lease_expiry !== "takeover"));
+      if (known2.isIndeterminate) return problem2(409, "indeterminate", "an earlier attempt ended without an outcome");
     }
     if (!isRunning) {
       if (this.#retired.has(name + body.attempt_id)) return problem2(409, "fenced", "this attempt was abandoned");
@@ -6040,13 +6070,13 @@ var Keys = class {
   /** @type {(call: string, body: Json, publish: (message: Json) => unknown) => Reply} */
   end(call2, body, publish) {
     if (call2 === "abandon" && body.attempt_id !== void 0) return this.#abandonById(body);
-    const known = this.#records.get(nameOf2(body));
-    if (!known || body.token !== this.#tokens.get(nameOf2(body))) return problem2(409, "fenced", "this token doesn't hold the key");
-    if (known.completion && !isSame(known.completion, body)) return problem2(409, "already_completed", "the key has another response");
-    if (call2 === "extend") known.endsAt = import_node_perf_hooks.performance.now() + (body.lease_ms ?? 3e4);
+    const known2 = this.#records.get(nameOf2(body));
+    if (!known2 || body.token !== this.#tokens.get(nameOf2(body))) return problem2(409, "fenced", "this token doesn't hold the key");
+    if (known2.completion && !isSame(known2.completion, body)) return problem2(409, "already_completed", "the key has another response");
+    if (call2 === "extend") known2.endsAt = import_node_perf_hooks.performance.now() + (body.lease_ms ?? 3e4);
     else if (call2 === "abandon") this.delete(body);
-    else if (!known.completion) {
-      [known.completion, known.endsAt] = [body, import_node_perf_hooks.performance.now() + (known.begin.ttl_ms ?? 864e5)];
+    else if (!known2.completion) {
+      [known2.completion, known2.endsAt] = [body, import_node_perf_hooks.performance.now() + (known2.begin.ttl_ms ?? 864e5)];
       body.messages?.forEach(publish);
     }
     return [200, { state: { abandon: "abandoned", complete: "completed" }[call2] }];
@@ -6056,9 +6086,9 @@ var Keys = class {
    * @returns {Reply}
    */
   #abandonById(body) {
-    const known = this.#records.get(nameOf2(body));
-    if (known?.completion && import_node_perf_hooks.performance.now() < known.endsAt) return problem2(409, "already_completed", "the key has a response");
-    if (known?.begin.attempt_id === body.attempt_id) this.delete(body);
+    const known2 = this.#records.get(nameOf2(body));
+    if (known2?.completion && import_node_perf_hooks.performance.now() < known2.endsAt) return problem2(409, "already_completed", "the key has a response");
+    if (known2?.begin.attempt_id === body.attempt_id) this.delete(body);
     this.#retired.add(nameOf2(body) + body.attempt_id);
     return [200, { state: "abandoned" }];
   }
@@ -6123,23 +6153,23 @@ var Limits = class {
     const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
     const total = /* @__PURE__ */ __name(({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0), "total");
     const unlessRefunded = /* @__PURE__ */ __name((admitted) => admitted?.isLeased || admitted?.ended === void 0 ? admitted : void 0, "unlessRefunded");
-    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, unlessRefunded(this.#stateOf(bucket).admitted.get(nameOf3(id, isLeased)))]));
+    const known2 = new Map(items.map(({ bucket, isLeased }) => [bucket.name, unlessRefunded(this.#stateOf(bucket).admitted.get(nameOf3(id, isLeased)))]));
     for (const { bucket } of items) {
-      const found = known.get(bucket.name);
+      const found = known2.get(bucket.name);
       if (found && found.cost !== total(bucket)) return MISMATCH;
       if (found?.isLeased && found.ended !== void 0) return ENDED;
     }
-    const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
+    const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known2.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
     const [status, outcome] = decide2();
     if (mode === "peek") return [status, outcome];
     if (status !== 200) return decision(items.map(({ bucket }, index) => this.#ban(bucket, total(bucket), outcome.results[index])));
     for (const { bucket, isLeased } of items) {
-      if (known.get(bucket.name)) continue;
+      if (known2.get(bucket.name)) continue;
       const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
       if (!isLeased && !bucket.exempt) state.spent += admitted.cost;
       if (typeof id === "string") state.admitted.set(nameOf3(id, isLeased), admitted);
       admitted.result = this.#result(bucket, hasLease);
-      known.set(bucket.name, admitted);
+      known2.set(bucket.name, admitted);
     }
     return decide2();
   }
@@ -6166,11 +6196,11 @@ var Limits = class {
     let refusal2;
     const results = [...checks].map((item) => {
       const bucket = this.#policies.bucket(item);
-      const known = this.#stateOf(bucket).admitted.get(nameOf3(id, true));
-      const cost = bucket.algorithm === "concurrency" || bucket.exempt ? 0 : Math.max(item.cost ?? known?.cost, 0);
-      if (!known) refusal2 = problem2(404, "not_found", "this request_id has no lease");
-      else if (known.ended !== void 0) refusal2 = !settles ? ENDED : known.ended === cost ? refusal2 : MISMATCH;
-      else if (settles) this.#stateOf(bucket).spent += known.ended = cost;
+      const known2 = this.#stateOf(bucket).admitted.get(nameOf3(id, true));
+      const cost = bucket.algorithm === "concurrency" || bucket.exempt ? 0 : Math.max(item.cost ?? known2?.cost, 0);
+      if (!known2) refusal2 = problem2(404, "not_found", "this request_id has no lease");
+      else if (known2.ended !== void 0) refusal2 = !settles ? ENDED : known2.ended === cost ? refusal2 : MISMATCH;
+      else if (settles) this.#stateOf(bucket).spent += known2.ended = cost;
       return this.#result(bucket, false);
     });
     return refusal2 ?? decision(results);
@@ -6178,11 +6208,11 @@ var Limits = class {
   /** @type {(bucket: Bucket, body: Json) => Reply} */
   refund(bucket, { request_id: id, cost = 1 }) {
     const state = this.#stateOf(bucket);
-    const known = state.admitted.get(nameOf3(id, false)) ?? (bucket.isShadow ? { cost: 0, ended: 0 } : void 0);
-    if (!known) return problem2(404, "not_found", "no check with this request_id was admitted");
-    if (known.ended === void 0) state.spent -= known.ended = Math.min(cost, known.cost, state.spent);
+    const known2 = state.admitted.get(nameOf3(id, false)) ?? (bucket.isShadow ? { cost: 0, ended: 0 } : void 0);
+    if (!known2) return problem2(404, "not_found", "no check with this request_id was admitted");
+    if (known2.ended === void 0) state.spent -= known2.ended = Math.min(cost, known2.cost, state.spent);
     const { limit, remaining } = this.usage(bucket);
-    return [200, { credited: known.ended, limit, remaining }];
+    return [200, { credited: known2.ended, limit, remaining }];
   }
   /** @type {(bucket: Bucket) => Reply} */
   reset({ name }) {
@@ -6398,10 +6428,10 @@ var FakeNode = class {
   /** @type {(app: string, message: Json) => Reply} */
   #publish(app, { eventType, eventId, payload }) {
     const [event2, content] = [JSON.stringify([app, eventId ?? this.#events.size]), { eventType, payload }];
-    const known = this.#events.get(event2) ?? { id: `msg_${this.#events.size + 1}`, content };
+    const known2 = this.#events.get(event2) ?? { id: `msg_${this.#events.size + 1}`, content };
     if (!this.#events.has(event2)) this.messages.set(app, [...this.messages.get(app) ?? [], content]);
-    this.#events.set(event2, known);
-    return isSame(known.content, content) ? [202, { id: known.id }] : problem2(409, "conflict", "another message has this eventId");
+    this.#events.set(event2, known2);
+    return isSame(known2.content, content) ? [202, { id: known2.id }] : problem2(409, "conflict", "another message has this eventId");
   }
 };
 

@@ -10,6 +10,7 @@ import express from "express";
 import { Onceward } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/express";
 import * as ofFetch from "onceward-client/fetch";
+import pg from "pg";
 import { newPool } from "./apps/manual.mjs";
 import * as orms from "./apps/orms.mjs";
 
@@ -105,6 +106,34 @@ test("a savepoint takes its event with it, and a connection outside of a transac
   assert.deepEqual(await sent(account), [{ n: 1 }]);
 });
 
+test("a transaction of another database than the client's is refused, and leaves no row", async (context) => {
+  const [other, account] = [new pg.Pool({ connectionString: process.env.OTHER_DATABASE_URL }), name()];
+  const [onceward, own] = [clientOf(context, NODES, { database: other, deadlineMs: 600_000 }), await other.connect()];
+  context.after(() => own.release() ?? other.end());
+  for (const n of [1, 2]) {
+    await inTransaction(async (transaction) => {
+      await transaction.query("SELECT txid_current()");
+      await assert.rejects(onceward.publish(account, "astray", {}, { transaction }), /another database/);
+    });
+    await own.query("BEGIN");
+    await onceward.publish(account, "paid", { n }, { transaction: own });
+    await own.query("COMMIT");
+  }
+  await onceward.close();
+  assert.deepEqual([await rowsOf(account), await published(account)], [[], [{ n: 1 }, { n: 2 }]]);
+});
+
+test("a transaction that has its pool's only connection can publish", async (context) => {
+  const [single, account] = [new pg.Pool({ connectionString: process.env.DATABASE_URL, max: 1 }), name()];
+  const [onceward, transaction] = [clientOf(context, NODES, { database: single }), await single.connect()];
+  context.after(() => single.end());
+  await transaction.query("BEGIN");
+  for (const n of [1, 2]) await onceward.publish(account, "paid", { n }, { transaction });
+  await transaction.query("COMMIT");
+  transaction.release();
+  assert.deepEqual(await sent(account), [{ n: 1 }, { n: 2 }]);
+});
+
 test("an event doesn't land in the transaction of its connection's next user", async (context) => {
   const [onceward, account, transaction] = [clientOf(context, NODES, { database: pool }), name(), await pool.connect()];
   context.after(() => transaction.release());
@@ -118,6 +147,18 @@ test("an event doesn't land in the transaction of its connection's next user", a
   await transaction.query("BEGIN");
   await assert.rejects(onceward.publish(account, "lost", {}, { transaction: { query } }), /transaction must be/);
   await transaction.query("COMMIT");
+  assert.deepEqual(await sent(account), []);
+});
+
+test("an event doesn't land in a receipt that has got its released connection", async (context) => {
+  const [single, account] = [new pg.Pool({ connectionString: process.env.DATABASE_URL, max: 1 }), name()];
+  const [onceward, transaction] = [clientOf(context, NODES, { database: single }), await single.connect()];
+  context.after(() => single.end());
+  transaction.release();
+  await onceward.once(account, "k", async (own) => {
+    await own.query("SELECT");
+    await assert.rejects(onceward.publish(account, "lost", {}, { transaction }), /transaction must be/);
+  }, { database: single });
   assert.deepEqual(await sent(account), []);
 });
 

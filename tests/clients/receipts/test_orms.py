@@ -142,7 +142,8 @@ def test_no_statement_follows_the_end_of_its_transaction(postgres):
 
 
 def test_events_in_the_transactions_of_the_app(postgres):
-    subprocess.check_call(["node", "--test-force-exit", "outbox.mjs"], **postgres("express").options("express"))
+    options = postgres("express").options("express", OTHER_DATABASE_URL=postgres("express").url)
+    subprocess.check_call(["node", "--test-force-exit", "outbox.mjs"], **options)
 
 
 def test_an_app_sweeps_in_the_background(postgres):

@@ -369,5 +369,5 @@ def test_gorm_and_sqlx_publish_and_shutdown_sends_what_is_committed(postgres, tm
     database, other, to = postgres("golang"), postgres("golang"), name()
     program = built_from_readme(tmp_path, use=(HERE.parent / "go/readme/testdata/outbox.go").read_text())
     ended = subprocess.run([program, to], capture_output=True, text=True, **database.options("", OTHER_DATABASE_URL=other.url))
-    assert (ended.returncode, "of another database" in ended.stderr) == (0, True), ended.stderr
-    assert [payload["by"] for payload in reversed(messages(to))] == ["gorm", "gorm", "sqlx", "receipt"]
+    assert (ended.returncode, is_drained(database)) == (0, True), ended.stderr
+    assert [payload["by"] for payload in reversed(messages(to))] == ["gorm", "gorm", "sqlx", "receipt", "own", "own"]

@@ -2,6 +2,8 @@
 
 import { Outbox } from "../messages.js";
 import { ALLOWED, rowsIn } from "./libraries.js";
+import { checkIdentity, confirmedIdentity } from "./own-database.js";
+import { borrowed } from "./pool.js";
 import { keepSwept } from "./sweeper.js";
 import { ADD_EVENT, UNSENT_AGE } from "./table.js";
 import { openTransactions, runAlone } from "./transaction.js";
@@ -33,9 +35,13 @@ export async function publishIn(nodes, transaction, { account, eventType, payloa
   const run = own ? own.rowsOfWork : rowsIn(transaction);
   const database = own?.database ?? nodes.database;
   if (database === undefined) throw new TypeError("to publish in a transaction, give the client the option database, through which it sends the committed events");
-  const add = async (/** @type {string} */ id) => (await run(ADD_EVENT, [...rowOf(message, 0), id]))[0];
-  const first = await add("%");
-  const added = first.schema ? first : await add(first.id);
+  const add = async (/** @type {string[]} */ ...conditions) => (await run(ADD_EVENT, [...rowOf(message, 0), ...conditions]))[0];
+  if (borrowed.has(transaction)) throw new TypeError(ALLOWED);
+  let added = await add("%", own ? "%" : confirmedIdentity(nodes));
+  if (!added.schema) {
+    if (!own) await checkIdentity({ nodes, database }, added.identity);
+    added = await add(added.id, added.identity);
+  }
   if (!added.schema) throw new TypeError(ALLOWED);
   if (own) own.recipients.add(String(message.account));
   else keepSwept({ nodes, database, schema: added.schema }, added.location)?.noteInsert();

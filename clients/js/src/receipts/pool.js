@@ -1,5 +1,6 @@
 // Transactions on a pool of node-pg, in the form in which ORMs offer theirs.
 
+import { shared } from "../copies.js";
 import { isConflict } from "./errors.js";
 
 /** @import { Database, Sql, Transact, Transaction } from "../../index.js" */
@@ -7,6 +8,9 @@ import { isConflict } from "./errors.js";
 const OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
 /** Without a listener, a connection that breaks would end the process. The next query reports it. */
 const ignore = () => {};
+
+/** @type {WeakSet<object>} The connections that a `Pooled` has. If the app still uses one, it has released it before. */
+export const borrowed = shared("borrowed", new WeakSet());
 
 /** @param {boolean} isOpen */
 export function checkOpen(isOpen) {
@@ -54,6 +58,7 @@ export class Pooled {
     /** @type {Sql} */
     const sql = async (parts, ...values) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values)).rows;
     let isReusable = true;
+    borrowed.add(client);
     try {
       const results = await client.query(["BEGIN", ...this.#opening].join("; "));
       this.opened = [results].flat().slice(1).map(({ rows }) => rows);
@@ -63,6 +68,7 @@ export class Pooled {
       await client.query("ROLLBACK").catch(() => (isReusable = false));
       throw error;
     } finally {
+      borrowed.delete(client);
       if (isReusable) client.off("error", ignore);
       // Closing the connection also rolls back.
       client.release(!isReusable);

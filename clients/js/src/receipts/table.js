@@ -25,6 +25,8 @@ const RECEIPT = `$1, $2, $3, $4, ${NOW} + $5::bigint, $6, NULL`;
 const LOCK = "pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0))";
 /** It tells the tables of different servers, databases and schemas apart. */
 const LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
+/** It tells databases apart, also those of one name on two servers, by whichever address they are reached. */
+const IDENTITY = "md5(current_database() || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)";
 const EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
 
 /** With the lock, a retry doesn't hold a connection while it waits for a frozen transaction. */
@@ -32,6 +34,7 @@ export const TAKE = `WITH taken AS (${INTO} SELECT ${RECEIPT} WHERE ${LOCK} ON C
 export const TAKE_LOCK = `SELECT ${LOCK} AS taken, current_setting('transaction_isolation') AS isolation, txid_current()::text AS id, ${LOCATION}`;
 export const IDENTIFY = `SELECT txid_current()::text AS id, ${LOCATION}`;
 export const LOCATE = `SELECT ${LOCATION}`;
+export const IDENTIFY_DATABASE = `SELECT ${IDENTITY} AS status`;
 export const READ = `SELECT fingerprint, response FROM onceward_receipts WHERE ${NAMED}`;
 /** Under SERIALIZABLE, a look-up that finds nothing would conflict with the receipts of other keys. */
 export const LOOK_UP = `${READ} AND current_setting('transaction_isolation') = 'read committed'`;
@@ -62,13 +65,14 @@ export function store(receipt, events) {
 }
 
 /**
- * It inserts the event only if the transaction has an id that is like `$4`. One that hasn't written has none, and neither has
- * a statement that would be committed by itself. Then it assigns the id, with which a second try finds the same transaction.
+ * It inserts the event only if the transaction's id is like `$4`, and the database's identity like `$5`. A transaction that hasn't
+ * written has no id, and neither has a statement that would be committed by itself. Then it assigns the id, with which a second
+ * try finds the same transaction.
  *
  * The schema comes with its database, so that a sender in another database fails.
  */
-export const ADD_EVENT = `WITH added AS (${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned()::text LIKE $4 RETURNING tableoid AS id)
-  SELECT txid_current()::text AS id, ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, added.id, 0)).schema AS schema
+export const ADD_EVENT = `WITH added AS (${INTO} SELECT ${event(0)} WHERE txid_current_if_assigned()::text LIKE $4 AND ${IDENTITY} LIKE $5 RETURNING tableoid AS id)
+  SELECT txid_current()::text AS id, ${IDENTITY} AS identity, ${LOCATION}, quote_ident(current_database()) || '.' || (pg_identify_object('pg_class'::regclass, added.id, 0)).schema AS schema
   FROM (VALUES (1)) AS always LEFT JOIN added ON true`;
 
 /** @type {(condition: string, rows: number) => string} A page of unsent rows. `bytes` counts those up to each row. */
@@ -98,10 +102,10 @@ export const COLUMNS = new Map([
   [TAKE, ["id", "location"]],
   [IDENTIFY, ["id", "location"]],
   [LOCATE, ["location"]],
-  [ADD_EVENT, ["id", "location", "schema"]],
+  [ADD_EVENT, ["id", "identity", "location", "schema"]],
   [READ, ["fingerprint", "response"]],
   ...[EVENTS_AFTER, EVENTS_OF, UNSENT].map((statement) => /** @type {[string, string[]]} */ ([statement, OF_PAGE])),
-  ...[OUTCOME, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => /** @type {[string, string[]]} */ ([statement, ["status"]])),
+  ...[OUTCOME, IDENTIFY_DATABASE, DELETE_SENT, UNSENT_AGE, DELETE].map((statement) => /** @type {[string, string[]]} */ ([statement, ["status"]])),
 ]);
 
 /** @type {(statement: string, schema?: string) => string} `schema` is quoted. Without one, the search path finds the table. */

@@ -3,7 +3,6 @@ package main
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"log"
 	"os"
@@ -59,10 +58,17 @@ func main() {
 	}))
 	must(0, client.Shutdown(ctx))
 
-	// Nothing sends from a database that is not the client's, and the log says so.
-	client, tx = newClient(must(sql.Open("pgx", os.Getenv("OTHER_DATABASE_URL")))), db.MustBegin()
-	must(0, publish(ctx, client, tx, "astray"))
-	must(0, tx.Commit())
+	// Nothing would send an event from a database that is not the client's.
+	other := sqlx.MustOpen("pgx", os.Getenv("OTHER_DATABASE_URL"))
+	client = newClient(other)
+	for range 2 {
+		tx = db.MustBegin()
+		mustRefuse(publish(ctx, client, tx, "astray"))
+		must(0, tx.Commit())
+		tx = other.MustBegin()
+		must(0, publish(ctx, client, tx, "own"))
+		must(0, tx.Commit())
+	}
 	must(0, client.Shutdown(ctx))
 }
 
