@@ -61,7 +61,7 @@ app.post(["/usual", "/usual-unkeyed"], usualLimit, async (request, response) => 
 const onceward = new Onceward(nodes, { database: pool });
 const limit = rateLimit(onceward, "1000000/minute", { key: userOf });
 
-app.post(["/hold", "/takeover"], async (request, response) => response.set("onceward-event", TYPE).json(await pay(pool, request)));
+app.post("/gate", async (request, response) => response.set("onceward-event", TYPE).json(await pay(pool, request)));
 
 for (const [path, database] of [["/middleware", undefined], ["/receipt", pool]]) {
   app.post(path, limit, idempotency(onceward, { account: userOf, database }), async (request, response) => {

@@ -42,14 +42,13 @@ const ACCOUNTS: u32 = 100;
 const DRAIN_MAX: Duration = Duration::from_secs(120);
 
 /// Each way's name, its path in the app, and the place of the way that it is compared with.
-const WAYS: [(&str, &str, usize); 7] = [
+const WAYS: [(&str, &str, usize); 6] = [
     ("the usual stack", "usual", 0),
-    ("a gate", "hold", 0),
-    ("a gate with `takeover`", "takeover", 0),
+    ("a gate", "gate", 0),
     ("middleware", "middleware", 0),
     ("middleware with a receipt", "receipt", 0),
-    ("the usual stack without keys", "usual-unkeyed", 5),
-    ("an event in the app's transaction, without a key", "outbox", 5),
+    ("the usual stack without keys", "usual-unkeyed", 4),
+    ("an event in the app's transaction, without a key", "outbox", 4),
 ];
 
 /// One round of one way.
@@ -126,11 +125,9 @@ async fn configure(api: &ApiClient, app: &str, receiver: &str) -> anyhow::Result
         json!({"rate": "1000000/minute", "on_unavailable": "deny", "timeout_ms": 2000}),
     )
     .await;
-    let routes = ["hold", "takeover"].map(|rule| {
-        let idempotency = json!({"required": true, "on_lease_expiry": rule, "events": ["payment.created"]});
-        let limit = json!({"policy": "ample", "key": "{account}"});
-        json!({"path": format!("/{rule}"), "limits": [limit], "idempotency": idempotency})
-    });
+    let idempotency = json!({"required": true, "events": ["payment.created"]});
+    let routes =
+        json!([{"path": "/gate", "limits": [{"policy": "ample", "key": "{account}"}], "idempotency": idempotency}]);
     let gate = json!({"upstream": format!("http://{app}"), "account": "{header.x-user}", "routes": routes});
     api.put_until_in_force("/v1/gates/shop", &gate).await;
     Ok(())
@@ -139,8 +136,7 @@ async fn configure(api: &ApiClient, app: &str, receiver: &str) -> anyhow::Result
 impl Stack {
     /// Pays for `length`, and then waits for the last webhook.
     async fn run(&self, path: &str, connections: usize, length: Duration) -> anyhow::Result<Round> {
-        let entrances =
-            if ["hold", "takeover"].contains(&path) { &self.gates[..] } else { std::slice::from_ref(&self.app) };
+        let entrances = if path == "gate" { &self.gates[..] } else { std::slice::from_ref(&self.app) };
         let addresses: Vec<_> = entrances.iter().map(|it| it.url.trim_start_matches("http://").to_owned()).collect();
         let request = format!(
             "POST /{path} HTTP/1.1\r\nhost: shop\r\nx-user: {KEY_PLACEHOLDER}\r\nidempotency-key: {KEY_PLACEHOLDER}\r\n\

@@ -246,6 +246,27 @@ async fn idempotent_request_is_refused_before_the_upstream_call_if_the_buffer_is
 }
 
 #[tokio::test]
+async fn a_keyed_call_never_meets_an_idle_connection_that_the_upstream_is_closing() {
+    let (cluster, upstream) = (cluster().nodes(1).start().await, Upstream::start().await);
+    let route = |rule| json!({"path": format!("/{rule}"), "idempotency": {"on_lease_expiry": rule}});
+    let spec = json!({"upstream": upstream.url, "account": "{header.x-api-key|hash}", "routes": [route("hold"), route("takeover")]});
+    cluster.api(1).try_json("PUT", "/v1/gates/shop", &spec).await.unwrap().expect_status(201);
+    let gate = cluster.gates().remove(0);
+    for path in ["/hold", "/takeover"] {
+        upstream.hold(path);
+        let (first, mut idle) = tokio::join!(post(&gate, path, path, "1"), async {
+            let mut call = upstream.held().await;
+            call.write(&response(200, &[], "")).await;
+            call
+        });
+        first.unwrap().expect_status(200);
+        upstream.answer(path, response(200, &[], ""));
+        let (key, close_at_next_request) = (format!("{path}2"), async move { idle.has_more().await });
+        tokio::join!(post(&gate, path, &key, "1"), close_at_next_request).0.unwrap().expect_status(200);
+    }
+}
+
+#[tokio::test]
 async fn keyed_calls_leave_no_port_taken() {
     let (cluster, api) = (cluster().nodes(1).start().await, Receiver::start().await);
     let route = |rule| json!({"path": format!("/{rule}"), "idempotency": {"on_lease_expiry": rule}});

@@ -280,13 +280,8 @@ impl IdempotentRequest {
         let timeout = self.call_timeout(Duration::from_millis(self.spec.timeout_ms));
         let target = UpstreamTarget { timeout: timeout.clone(), ..self.target.clone() };
         let (upstreams, idle_timeout) = (self.gateway.upstreams.clone(), self.call_timeout(self.idle_timeout));
-        let is_held = self.spec.on_lease_expiry == OnLeaseExpiry::Hold;
         let call = async move {
-            // An idle connection may break under the request, which under `hold` would leave the key to a person.
-            let response = match is_held {
-                true => upstreams.call(&target, request).await?,
-                false => upstreams.send_pooled(&target, request).await?,
-            };
+            let response = upstreams.call(&target, request).await?;
             Ok(response.map(|body| IdleTimeoutBody::wrap(Body::new(body), idle_timeout)))
         };
         let response = match lease_guard {
