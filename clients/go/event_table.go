@@ -18,8 +18,10 @@ const (
 const (
 	insertInto = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, response, unsent, expires_at) `
 	eventRow   = `('onceward:events', $%d, (extract(epoch FROM statement_timestamp()) * 1000000)::bigint || $%d, '', '', $%d, ` + sqlNow + ` + 86400)`
-	// sqlIdentity tells databases apart, also those of one name on two servers, by whichever address they are reached.
-	sqlIdentity      = `md5(current_database() || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)`
+	// sqlIdentity tells databases apart, also those of one name on two servers, by whichever address they are reached. Its
+	// first md5Digits characters stand for the name.
+	sqlIdentity      = `(md5(current_database()) || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)`
+	md5Digits        = 32
 	identifyDatabase = `SELECT ` + sqlIdentity
 	anyDatabase      = "%"
 	// nameTable gives the full name of the table in the search_path. PostgreSQL refuses that name in any other database.

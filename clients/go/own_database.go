@@ -38,7 +38,12 @@ func (c *Client) insertInOwnDatabase(ctx context.Context, run query, event pendi
 		return "", err
 	}
 	check := c.checkDatabase(identity)
-	if <-check.over.Done(); check.isOther.Load() {
+	select {
+	case <-check.over.Done():
+	case <-ctx.Done():
+		return "", ctx.Err()
+	}
+	if check.isOther.Load() {
 		return "", errOtherDatabase
 	}
 	return insertEvents(ctx, run, identity, event)
@@ -47,6 +52,8 @@ func (c *Client) insertInOwnDatabase(ctx context.Context, run query, event pendi
 func (c *Client) checkDatabase(identity string) *databaseCheck {
 	over, end := context.WithTimeout(context.Background(), max(c.deadline/10, 500*time.Millisecond))
 	check := &databaseCheck{over: over}
+	confirmed, isKnown := c.ownDatabase.confirmed.Load().(string)
+	check.isOther.Store(isKnown && confirmed[:md5Digits] != identity[:md5Digits])
 	if running, ok := c.ownDatabase.checks.LoadOrStore(identity, check); ok {
 		end()
 		return running.(*databaseCheck)
@@ -56,12 +63,13 @@ func (c *Client) checkDatabase(identity string) *databaseCheck {
 		ctx, cancel := context.WithTimeout(context.Background(), backgroundMax)
 		defer cancel()
 		own, err := onlyValue(table{database: c.database}.query(ctx, identifyDatabase))
-		if own == identity {
-			c.ownDatabase.confirmed.Store(identity)
-			return
+		if err == nil {
+			c.ownDatabase.confirmed.Store(own)
+			check.isOther.Store(own != identity)
 		}
-		check.isOther.Store(err == nil)
-		c.ownDatabase.checks.Delete(identity)
+		if own != identity {
+			c.ownDatabase.checks.Delete(identity)
+		}
 	}()
 	return check
 }

@@ -2358,7 +2358,7 @@ var INTO = "INSERT INTO onceward_receipts (scope, account, key, fingerprint, exp
 var RECEIPT = `$1, $2, $3, $4, ${NOW} + $5::bigint, $6, NULL`;
 var LOCK = "pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0))";
 var LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
-var IDENTITY = "md5(current_database() || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)";
+var IDENTITY = "(md5(current_database()) || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)";
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
 var TAKE = `WITH taken AS (${INTO} SELECT ${RECEIPT} WHERE ${LOCK} ON CONFLICT DO NOTHING RETURNING 1) SELECT txid_current()::text AS id, ${LOCATION} FROM taken`;
 var TAKE_LOCK = `SELECT ${LOCK} AS taken, current_setting('transaction_isolation') AS isolation, txid_current()::text AS id, ${LOCATION}`;
@@ -2897,12 +2897,14 @@ async function checkIdentity(table, identity) {
   const own = known.get(table.nodes) ?? { confirmed: "", checks: /* @__PURE__ */ new Map() };
   known.set(table.nodes, own);
   const isOther = own.checks.get(identity) ?? new Promise((resolve) => {
-    const timer = setTimeout2(resolve, waitMsOf(table.nodes), false);
+    const hasOtherName = typeof table.database !== "function" && !identity.startsWith(own.confirmed.slice(0, 32));
+    const timer = setTimeout2(resolve, waitMsOf(table.nodes), hasOtherName || own.refused === identity);
     void runAlone(table, IDENTIFY_DATABASE).catch(() => []).then(([found]) => {
       clearTimeout2(timer);
       if (found?.status === identity) own.confirmed = identity;
       else own.checks.delete(identity);
-      resolve(found !== void 0 && found.status !== identity);
+      if (found && found.status !== identity) own.refused = identity;
+      resolve(found?.status !== identity && (hasOtherName || own.refused === identity));
     });
   });
   own.checks.set(identity, isOther);
@@ -3901,6 +3903,7 @@ __name(replay, "replay");
 
 // src/middleware/attempt.js
 var REDIRECTS2 = [307, 308];
+var STREAM = /^(text\/event-stream|application\/(x-ndjson|ndjson|jsonl|json-seq|stream\+json))\b/i;
 var NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 var AGAIN = ": send it again with the same Idempotency-Key";
 var conflict = /* @__PURE__ */ __name((advice2) => problem(409, "in_progress", `the request met another one, and was rolled back${advice2}`, 1e3), "conflict");
@@ -3964,6 +3967,10 @@ var RunningAttempt = class {
   }
   get options() {
     return this.#options;
+  }
+  /** @type {(contentType: unknown) => boolean} Without a key nothing is stored, so what a client reads piece by piece needn't wait. */
+  passesAtOnce(contentType) {
+    return this.key === void 0 && STREAM.test(String(contentType));
   }
   #requestTransaction() {
     if (this.#receipt) this.#receipt.isRequested = true;
@@ -4744,7 +4751,7 @@ function hold(response, attempt, earlier) {
   let head;
   const chunks = [];
   let length = 0;
-  const heldMax = attempt.key === void 0 ? 0 : BODY_BYTES_MAX;
+  let heldMax = BODY_BYTES_MAX;
   let hasEnded2 = false;
   let silence;
   let hasLeft = false;
@@ -4807,9 +4814,13 @@ function hold(response, attempt, earlier) {
       response.statusCode = status;
       setHeaders(response, rest[0] ?? rest[1] ?? {});
       head = { status, headers: response.getHeaders() };
+      if (attempt.passesAtOnce(head.headers["content-type"])) heldMax = 0;
       return response;
     },
-    flushHeaders: /* @__PURE__ */ __name(() => collect(void 0, void 0), "flushHeaders"),
+    flushHeaders() {
+      collect(void 0, void 0);
+      if (attempt.key === void 0) heldMax = 0;
+    },
     write(...args) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") process.nextTick(args.at(-1));
@@ -5455,7 +5466,7 @@ async function run2(attempt, request, handle, earlier) {
       return attempt.error = thrown;
     });
     refuseProxy(response, "idempotency", () => attempt.release());
-    body = await read(attempt.key === void 0 ? null : response.body, BODY_BYTES_MAX);
+    body = await read(attempt.passesAtOnce(response.headers.get("content-type")) ? null : response.body, BODY_BYTES_MAX);
   } catch (error) {
     attempt.error = error;
     const reply2 = await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
@@ -5471,7 +5482,7 @@ async function run2(attempt, request, handle, earlier) {
     });
     return reply;
   }
-  if (attempt.key === void 0) return response;
+  if (attempt.passesAtOnce(response.headers.get("content-type"))) return response;
   if (rest === void 0) return new Response(first.length > 0 ? first : null, response);
   const whole = new ReadableStream({
     start: /* @__PURE__ */ __name((stream) => stream.enqueue(first), "start"),

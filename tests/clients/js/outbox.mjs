@@ -123,6 +123,19 @@ test("a transaction of another database than the client's is refused, and leaves
   assert.deepEqual([await rowsOf(account), await published(account)], [[], [{ n: 1 }, { n: 2 }]]);
 });
 
+test("a client that knows its database refuses another one while its pool is busy", async (context) => {
+  const [other, account] = [new pg.Pool({ connectionString: process.env.OTHER_DATABASE_URL, max: 1 }), name()];
+  const onceward = clientOf(context, NODES, { database: other });
+  const transaction = await other.connect();
+  await transaction.query("BEGIN");
+  await onceward.publish(account, "lost", {}, { transaction });
+  await transaction.query("ROLLBACK").finally(() => transaction.release());
+  // The pool serves the client's question first.
+  const busy = await other.connect();
+  context.after(() => busy.release() ?? other.end());
+  await assert.rejects(inTransaction((transaction) => onceward.publish(account, "astray", {}, { transaction })), /another database/);
+});
+
 test("a transaction that has its pool's only connection can publish", async (context) => {
   const [single, account] = [new pg.Pool({ connectionString: process.env.DATABASE_URL, max: 1 }), name()];
   const [onceward, transaction] = [clientOf(context, NODES, { database: single }), await single.connect()];
@@ -166,18 +179,33 @@ test("a stream without a key begins before it ends, once its transaction is comm
   const [onceward, account, options] = [clientOf(context, NODES), name(), { account: () => account, database: pool, required: false }];
   const server = express().post("/", idempotency(onceward, options), (request, response) => {
     attemptOf(request).publish("begun", {});
-    response.write("first");
+    response.type("text/event-stream").write("first");
   }).listen(0, "127.0.0.1");
   context.after(() => server.close().closeAllConnections());
   await once(server, "listening");
   const handler = ofFetch.idempotency(onceward, options)((request) => {
     ofFetch.attemptOf(request).publish("begun", {});
-    return new Response(new ReadableStream({ start: (stream) => stream.enqueue(Buffer.from("first")) }));
+    return new Response(new ReadableStream({ start: (stream) => stream.enqueue(Buffer.from("first")) }), { headers: { "content-type": "application/x-ndjson" } });
   });
   for (const call of [fetch, handler]) {
     const { body } = await call(new Request(`http://127.0.0.1:${server.address().port}`, { method: "POST" }));
     assert.equal(Buffer.from((await body.getReader().read()).value).toString(), "first");
   }
+  assert.deepEqual(await sent(account), [{}, {}]);
+});
+
+test("a handler that writes its response in parts publishes with a key and without", async (context) => {
+  const [onceward, account] = [clientOf(context, NODES), name()];
+  const server = express().post("/", idempotency(onceward, { account: () => account, database: pool, required: false }), async (request, response) => {
+    response.write("id\n");
+    await sleep(20);
+    await attemptOf(request).transaction.query("SELECT");
+    attemptOf(request).publish("exported", {});
+    response.end();
+  }).listen(0, "127.0.0.1");
+  context.after(() => server.close());
+  await once(server, "listening");
+  for (const headers of [{}, { "idempotency-key": "k" }]) assert.equal(await (await fetch(`http://127.0.0.1:${server.address().port}`, { method: "POST", headers })).text(), "id\n");
   assert.deepEqual(await sent(account), [{}, {}]);
 });
 

@@ -261,7 +261,10 @@ def keyed_router(request, app, routes, fake_async):
 
 
 def post_key(http, key):
-    return http.post("/", headers={"idempotency-key": key, "connection": "close"}).status_code
+    try:
+        return http.post("/", headers={"idempotency-key": key, "connection": "close"}).status_code
+    except httpx.RemoteProtocolError:
+        return "broken off"
 
 
 class Base(DeclarativeBase):
@@ -310,8 +313,8 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
     app.include_router(keyed_router, dependencies=[Depends(session)])
     http = serve(app)
     statuses = [post_key(http, key) for key in ("bad", "bad", "good", "good")]
-    # Without a key too, a long stream leaves before the commit.
-    assert statuses == [201 if "long" in kind else 500, 500, 201, 409 if "long" in kind else 201]
+    # Without a key too, a long stream begins before the commit.
+    assert statuses == ["broken off" if "long" in kind else 500, 500, 201, 409 if "long" in kind else 201]
     assert (rows, cluster.messages) == (["good"], {"ann": [("paid", {"key": "good"})]})
 
 

@@ -591,10 +591,14 @@ settings.configure(DATABASES={{"default": {{"ENGINE": "django.db.backends.sqlite
 receipts._sweeper.TICK = receipts._publish._WAIT_MAX = 100
 client, cursor = Onceward({NODES}), connection.cursor()
 cursor.execute(receipts.MIGRATION[0])
-for _ in range(20):
+rounds, send_now = [], receipts._sending.send_now
+receipts._sending.send_now = lambda *given: rounds.append(1) or send_now(*given)
+for _ in range(10):
     with transaction.atomic():
         assert not cursor.execute("SELECT 1 FROM onceward_receipts").fetchall()
-        client.publish("{account}", "paid", {{}}, transaction="default")
+        for _ in range(2):
+            client.publish("{account}", "paid", {{}}, transaction="default")
+assert len(rounds) == 10
 """
     subprocess.run([sys.executable, "-c", script], check=True)
     assert len(messages(account)) == 20

@@ -18,6 +18,7 @@ import { toStored } from "./stored.js";
 
 /** These statuses tell the client to send the same request, with the same key, to another URL. */
 const REDIRECTS = [307, 308];
+const STREAM = /^(text\/event-stream|application\/(x-ndjson|ndjson|jsonl|json-seq|stream\+json))\b/i;
 const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 const AGAIN = ": send it again with the same Idempotency-Key";
 /** @type {(advice: string) => Reply} */
@@ -90,6 +91,11 @@ export class RunningAttempt {
 
   get options() {
     return this.#options;
+  }
+
+  /** @type {(contentType: unknown) => boolean} Without a key nothing is stored, so what a client reads piece by piece needn't wait. */
+  passesAtOnce(contentType) {
+    return this.key === undefined && STREAM.test(String(contentType));
   }
 
   #requestTransaction() {

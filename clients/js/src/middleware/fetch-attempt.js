@@ -53,8 +53,7 @@ export async function run(attempt, request, handle, earlier) {
       return (attempt.error = thrown);
     });
     refuseProxy(response, "idempotency", () => attempt.release());
-    // Without a key nothing is stored, so a stream needn't wait.
-    body = await read(attempt.key === undefined ? null : response.body, BODY_BYTES_MAX);
+    body = await read(attempt.passesAtOnce(response.headers.get("content-type")) ? null : response.body, BODY_BYTES_MAX);
   } catch (error) {
     attempt.error = error;
     const reply = await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
@@ -69,7 +68,7 @@ export async function run(attempt, request, handle, earlier) {
     rest?.cancel().catch(() => {});
     return reply;
   }
-  if (attempt.key === undefined) return response;
+  if (attempt.passesAtOnce(response.headers.get("content-type"))) return response;
   if (rest === undefined) return new Response(first.length > 0 ? first : null, response);
   const whole = new ReadableStream({
     start: (stream) => stream.enqueue(first),

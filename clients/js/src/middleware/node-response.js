@@ -48,8 +48,7 @@ export function hold(response, attempt, earlier) {
   /** @type {Buffer[]} */
   const chunks = [];
   let length = 0;
-  // Without a key nothing is stored, so a stream begins with its first bytes.
-  const heldMax = attempt.key === undefined ? 0 : BODY_BYTES_MAX;
+  let heldMax = BODY_BYTES_MAX;
   let hasEnded = false;
   /** @type {NodeJS.Timeout | undefined} */
   let silence;
@@ -119,9 +118,13 @@ export function hold(response, attempt, earlier) {
       response.statusCode = status;
       setHeaders(response, rest[0] ?? rest[1] ?? {});
       head = { status, headers: response.getHeaders() };
+      if (attempt.passesAtOnce(head.headers["content-type"])) heldMax = 0;
       return response;
     },
-    flushHeaders: () => collect(undefined, undefined),
+    flushHeaders() {
+      collect(undefined, undefined);
+      if (attempt.key === undefined) heldMax = 0;
+    },
     write(...args) {
       collect(args[0], args[1]);
       if (typeof args.at(-1) === "function") process.nextTick(args.at(-1));

@@ -11,8 +11,9 @@ import { runAlone } from "./transaction.js";
 const waitMsOf = (nodes) => Math.min(Math.max(nodes.deadlineMs / 10, 500), 60_000);
 
 /**
- * Each client's identity that its pool has last reported, and the checks that have confirmed an identity or are running.
- * @type {WeakMap<Nodes, { confirmed: string, checks: Map<string, Promise<boolean>> }>}
+ * Each client's identity that its pool has last reported, the checks that have confirmed an identity or are running, and the last
+ * identity that was refused.
+ * @type {WeakMap<Nodes, { confirmed: string, checks: Map<string, Promise<boolean>>, refused?: string }>}
  */
 const known = new WeakMap();
 
@@ -29,12 +30,15 @@ export async function checkIdentity(table, identity) {
   const own = known.get(table.nodes) ?? { confirmed: "", checks: new Map() };
   known.set(table.nodes, own);
   const isOther = own.checks.get(identity) ?? new Promise((resolve) => {
-    const timer = setTimeout(resolve, waitMsOf(table.nodes), false);
+    // A function may lead each tenant to a database of its own.
+    const hasOtherName = typeof table.database !== "function" && !identity.startsWith(own.confirmed.slice(0, 32));
+    const timer = setTimeout(resolve, waitMsOf(table.nodes), hasOtherName || own.refused === identity);
     void runAlone(table, IDENTIFY_DATABASE).catch(() => []).then(([found]) => {
       clearTimeout(timer);
       if (found?.status === identity) own.confirmed = identity;
       else own.checks.delete(identity);
-      resolve(found !== undefined && found.status !== identity);
+      if (found && found.status !== identity) own.refused = identity;
+      resolve(found?.status !== identity && (hasOtherName || own.refused === identity));
     });
   });
   own.checks.set(identity, isOther);

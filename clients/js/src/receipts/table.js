@@ -25,8 +25,8 @@ const RECEIPT = `$1, $2, $3, $4, ${NOW} + $5::bigint, $6, NULL`;
 const LOCK = "pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0))";
 /** It tells the tables of different servers, databases and schemas apart. */
 const LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
-/** It tells databases apart, also those of one name on two servers, by whichever address they are reached. */
-const IDENTITY = "md5(current_database() || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)";
+/** Its first 32 characters stand for the database's name. It tells databases apart, also those of one name on two servers, by whichever address they are reached. */
+const IDENTITY = "(md5(current_database()) || (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint)";
 const EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
 
 /** With the lock, a retry doesn't hold a connection while it waits for a frozen transaction. */

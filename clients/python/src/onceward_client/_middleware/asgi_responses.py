@@ -280,14 +280,14 @@ class HeldResponse:
         return self._last is not None and self._key_handler.database is None and bool(self._attempt._messages)
 
     async def _send_body(self, message: Message) -> None:
-        """Before tasks, the end of a long stream with events is treated like a short response."""
+        """The end of a long stream with events is treated like a short response."""
         self._bytes_left -= len(message.get("body", b""))
         is_stream = self._last is not None and self._last.get("more_body")
         is_end = self._bytes_left <= 0 or not message.get("more_body")
-        if not (is_stream and is_end and self.has_tasks and self._has_unstored_events()):
+        if not (is_stream and is_end and self._has_unstored_events()):
             return await self._send(message)
         self._end.append(message)
-        if not message.get("more_body"):
+        if self.has_tasks and not message.get("more_body"):
             await self._look_for_transactions()
             if not (self._has_transaction and self._must_be_stored_first()):
                 await self.finish()

@@ -10,7 +10,7 @@ from django.db import connections, transaction
 
 from ._django import DjangoTransaction
 from ._django_blocks import is_in_block, is_to_commit
-from ._transaction import CallersTransaction, Transaction, Wake
+from ._transaction import CallersTransaction, Wake
 
 
 class CallersBlock(DjangoTransaction, CallersTransaction):
@@ -26,14 +26,15 @@ class CallersBlock(DjangoTransaction, CallersTransaction):
     def wake_at_commit(self, wake: Wake) -> None:
         transaction.on_commit(lambda: wake(None), self._alias)
 
-    def send_at_commit(self, send: Callable[[Transaction], None]) -> None:
+    def send_at_commit(self, send: partial[None]) -> None:
         own = DjangoTransaction(self._alias, is_async=False, is_in_request=True)
         own.schema, wrappers = self.schema, connections[self._alias].execute_wrappers
         # `execute_wrapper` removes the last one of this list, so one that stays must be the first.
         if not (wrappers and isinstance(wrappers[0], _InTestCase)):
             wrappers.insert(0, _InTestCase(self._alias))
         in_test_case: Any = wrappers[0]
-        in_test_case.sends.append(partial(send, own))
+        # One round sends all events of a client's table.
+        in_test_case.sends[send.args, self.schema] = partial(send, own)
         transaction.on_commit(in_test_case.send, self._alias)
 
 
@@ -42,7 +43,7 @@ class _InTestCase:
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
-        self.sends: list[Callable[[], None]] = []
+        self.sends: dict[object, Callable[[], None]] = {}
 
     def __call__(self, execute: Callable[..., Any], statement: str, *more: Any) -> Any:
         result = execute(statement, *more)
@@ -53,6 +54,6 @@ class _InTestCase:
 
     def send(self) -> None:
         # The latest come first, because a rollback may have left functions with the fake of an earlier test.
-        sends, self.sends = self.sends, []
-        for send in reversed(sends):
+        sends, self.sends = self.sends, {}
+        for send in reversed(sends.values()):
             send()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from .._calls import Steps, Work
@@ -174,7 +175,7 @@ class CallersTransaction(Transaction):
     def wake_at_commit(self, wake: Wake) -> None: ...
 
     @abstractmethod
-    def send_at_commit(self, send: Callable[[Transaction], None]) -> None:
+    def send_at_commit(self, send: partial[None]) -> None:
         """For tests: the function runs before the commit returns, with a transaction that blocks and sees the events."""
 
 
