@@ -9,12 +9,8 @@ import (
 	"onceward/internal/transport"
 )
 
-const (
-	// backgroundMax is how long a step is retried without its caller. By then, a shard that can have a leader has one.
-	backgroundMax = time.Minute
-	// The same trouble is logged at most once in logEvery.
-	logEvery = 10 * time.Second
-)
+// The same trouble is logged at most once in logEvery.
+const logEvery = 10 * time.Second
 
 // tasks are the goroutines that [Client.Shutdown] waits for. Unlike a [sync.WaitGroup], they may start during a wait.
 type tasks struct {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -100,6 +101,65 @@ func TestWithoutACostOnlyASuccessOrACountedStatusCostsTheEstimate(t *testing.T) 
 			newClient().RateLimit(options)(handler).ServeHTTP(httptest.NewRecorder(), post(story.target, ""))
 		})
 		same(t, []any{story.target, story.charged}, story.target, spent(quota))
+	}
+}
+
+func TestAQuotaChargesNoStrangerRefusalOrFailureButARateDoes(t *testing.T) {
+	for _, story := range []struct {
+		target  string
+		counts  []int
+		charged int
+	}{
+		{"/200", nil, 1}, {"/302", nil, 1}, {"/403", nil, 1}, {"/401", nil, 0}, {"/429", nil, 0}, {"/500", nil, 0}, {"/503", nil, 0},
+		{"/panic", nil, 0}, {"/401", []int{401}, 1}, {"/panic", []int{500}, 1}, {"/500?hang-up", nil, 1},
+	} {
+		for _, hasCost := range []bool{false, true} {
+			quota, rate, tokens, request := newQuota(), bucket(allowance), newQuota(), &endableContext{Context: ctx}
+			options, cost := onceward.RateLimitOptions{Limits: []string{quota, rate}, Counts: story.counts, Key: ann, Timeout: 30 * time.Second}, 0
+			if hasCost {
+				options.Reserve, cost = estimating(tokens, 4000), 10
+			}
+			app := newClient().RateLimit(options)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if hasCost {
+					must(0, onceward.SetCost(r.Context(), 10))
+				}
+				if r.URL.RawQuery == "hang-up" {
+					request.err.Store(&context.Canceled)
+				}
+				w.WriteHeader(must(strconv.Atoi(r.URL.Path[1:])))
+			}))
+			panicOf(func() { app.ServeHTTP(httptest.NewRecorder(), post(story.target, "").WithContext(request)) })
+			same(t, []any{story, story.charged, 1, cost}, story, spent(quota), spent(rate), spent(tokens))
+		}
+	}
+}
+
+func TestTheCallThatTookAQuotasLastUnitIsReplayedAndARefusalFreesItsKey(t *testing.T) {
+	client, user := newClient(), newUser()
+	quota := newPolicy(map[string]any{"algorithm": "calendar", "rate": "1/month"})
+	keyed := client.Idempotency(onceward.IdempotencyOptions{Account: user})
+	metered := client.RateLimit(onceward.RateLimitOptions{Limits: []string{quota}, Key: user, Timeout: 30 * time.Second})
+	url := serve(t, keyed(metered(counting())))
+	send := func(key string) string { return told(post(url, "", "Idempotency-Key", key)) }
+	same(t, []any{"200 1", "200 1", "429 rate_limited", ""}, send("a"), send("a"), send("b"), stateOf(user(nil), "b"))
+	must(client.AddCredits(ctx, quota, user(nil), onceward.Purchase{ID: "pi_1", Amount: 1}))
+	same(t, []any{"200 2", "200 2"}, send("b"), send("b"))
+}
+
+func TestACostAboveTheLimitIsARefusalThatNoWaitingEnds(t *testing.T) {
+	inOutage, _, stop := beforeOutage(t)
+	stop()
+	for _, story := range []struct {
+		client *onceward.Client
+		limit  string
+	}{{newClient(), "10000/min"}, {newClient(), newQuota()}, {inOutage, "10000/min"}} {
+		for _, cost := range []int64{16_000, math.MaxInt64} {
+			options := onceward.RateLimitOptions{Limits: []string{story.limit}, Scope: newName(), Key: ann, Timeout: 30 * time.Second}
+			options.Cost = func(*http.Request) int64 { return cost }
+			response := httptest.NewRecorder()
+			story.client.RateLimit(options)(counting()).ServeHTTP(response, post("/", ""))
+			same(t, []any{429, "", true}, response.Code, response.Header().Get("Retry-After"), strings.Contains(response.Body.String(), "does not help"))
+		}
 	}
 }
 

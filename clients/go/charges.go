@@ -2,6 +2,7 @@ package onceward
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"slices"
 	"sync"
@@ -10,14 +11,8 @@ import (
 	"onceward/internal/transport"
 )
 
-const (
-	// leaseRenewMax is how long a lease is renewed. After that, the slot of a response that never ends is free again.
-	leaseRenewMax = time.Hour
-	// These bound the settlements and refunds of unconfirmed items: those that run at once, and those that run or wait.
-	// In an outage, each request leaves such items.
-	unconfirmedRunningMax = 100
-	unconfirmedQueuedMax  = 10_000
-)
+// leaseRenewMax is how long a lease is renewed. After that, the slot of a response that never ends is free again.
+const leaseRenewMax = time.Hour
 
 // charges are what one check has taken, until its settlement: slots and estimates under a lease, and the final costs under
 // quotas.
@@ -42,6 +37,13 @@ type chargedItem struct {
 	isConfirmed bool
 	// isQuota is false for an unconfirmed item.
 	isQuota bool
+}
+
+// A settlement is a call that settles a lease or refunds a quota.
+type settlement struct {
+	call *transport.Call
+	// items have the cost that is settled or refunded.
+	items []item
 }
 
 // check sends a check with a new id, which all its tries share. Items with only inline rates and no lease need none.
@@ -129,32 +131,32 @@ func (c *charges) renewFor(limit time.Duration) {
 // giveBack frees and refunds in the background what a check that was not admitted may have taken.
 func (c *charges) giveBack() {
 	if c != nil {
-		c.settle(func(item) int64 { return 0 }, true, 0)
+		c.settle(func(chargedItem) int64 { return 0 }, true, 0)
 	}
 }
 
-// settle replaces the estimates by their costs, and waits for that up to the timeout. With refundsQuotas, nothing is
-// charged under any quota, with a lease or without.
-func (c *charges) settle(costOf func(estimate item) int64, refundsQuotas bool, timeout time.Duration) {
+// settle replaces the estimates by their costs, and waits for that up to the timeout. With refundsQuotas, it also refunds the
+// final costs under quotas.
+func (c *charges) settle(costOf func(estimate chargedItem) int64, refundsQuotas bool, timeout time.Duration) {
 	if c.stopRenewing != nil {
 		c.stopRenewing()
 	}
-	for _, call := range c.settlements(false, costOf, refundsQuotas) {
-		c.sendUnconfirmed(call)
+	for _, settlement := range c.settlements(false, costOf, refundsQuotas) {
+		c.sendUnconfirmed(settlement.call)
 	}
-	calls := c.settlements(true, costOf, refundsQuotas)
-	if len(calls) == 0 {
+	settlements := c.settlements(true, costOf, refundsQuotas)
+	if len(settlements) == 0 {
 		return
 	}
 	waiting, settled := context.WithTimeout(c.ctx, timeout)
-	c.client.background.start(func() {
+	c.client.inBackground(c.ctx, func(ctx context.Context) {
 		defer settled()
 		var all sync.WaitGroup
-		for _, call := range calls {
+		for _, settlement := range settlements {
 			all.Add(1)
 			go func() {
 				defer all.Done()
-				c.sendConfirmed(call)
+				c.sendConfirmed(ctx, settlement)
 			}()
 		}
 		all.Wait()
@@ -162,64 +164,62 @@ func (c *charges) settle(costOf func(estimate item) int64, refundsQuotas bool, t
 	<-waiting.Done()
 }
 
-// settlements returns the calls for the confirmed or the unconfirmed items: one for all that are leased, and one for each
-// other item that is refunded.
-func (c *charges) settlements(areConfirmed bool, costOf func(estimate item) int64, refundsQuotas bool) (calls []*transport.Call) {
+// settlements returns those of the confirmed or the unconfirmed items: one for all that are leased, and one for each other
+// item that is refunded.
+func (c *charges) settlements(areConfirmed bool, costOf func(estimate chargedItem) int64, refundsQuotas bool) (all []settlement) {
 	var leased []item
 	for _, charged := range c.items {
-		switch isRefunded := refundsQuotas && c.client.mayBeQuota(charged); {
+		switch {
 		case charged.isConfirmed != areConfirmed:
-		case charged.isLeased && isRefunded:
-			leased = append(leased, itemOf(charged.name(), charged.Key, 0, ""))
 		case charged.isLeased:
-			leased = append(leased, itemOf(charged.name(), charged.Key, costOf(charged.item), ""))
-		case isRefunded:
-			calls = append(calls, refundCall(charged.item, c.id))
+			leased = append(leased, itemOf(charged.name(), charged.Key, costOf(charged), ""))
+		case refundsQuotas && c.client.mayBeQuota(charged):
+			all = append(all, settlement{refundCall(charged.item, c.id), []item{charged.item}})
 		}
 	}
 	if len(leased) > 0 {
-		calls = append(calls, limitsCall(transport.Lease, "settle", leased, c.id, 0))
+		all = append(all, settlement{limitsCall(transport.Lease, "settle", leased, c.id, 0), leased})
 	}
-	return calls
+	return all
 }
 
-func (c *charges) sendConfirmed(call *transport.Call) {
-	if err := c.client.expect(c.ctx, call, backgroundMax, nil); err != nil && call.Path == refundPath {
-		c.client.log().ErrorContext(c.ctx, "onceward: a quota was not refunded", "error", err)
-	} else if err != nil {
-		c.client.log().ErrorContext(c.ctx, "onceward: the lease of a limit was not settled", "error", err)
+func (c *charges) sending(call *transport.Call) step {
+	return func(ctx context.Context, deadline time.Duration) error {
+		return c.client.expect(ctx, call, deadline, nil)
+	}
+}
+
+func (c *charges) sendConfirmed(ctx context.Context, settlement settlement) {
+	send := c.sending(settlement.call)
+	// The first turn doesn't queue, because a response waits for it.
+	err := send(ctx, retryTurn)
+	if errors.Is(err, ErrUnavailable) {
+		err = c.client.results.retry(ctx, send)
+	}
+	if err == nil {
+		return
+	}
+	failure := "onceward: the lease of a limit was not settled"
+	if settlement.call.Path == refundPath {
+		failure = "onceward: a quota was not refunded"
+	}
+	for _, item := range settlement.items {
+		c.client.log().ErrorContext(c.ctx, failure, "policy", item.name(), "key", item.Key, "cost", *item.Cost, "error", err)
 	}
 }
 
 // sendUnconfirmed reports no failure, because there may be nothing to give back. A shutdown waits only for its first try.
 func (c *charges) sendUnconfirmed(call *transport.Call) {
-	select {
-	case c.client.unconfirmedQueued <- struct{}{}:
-	default:
-		return
-	}
 	firstTry, tried := context.WithTimeout(c.ctx, transport.TryMax)
-	c.client.background.start(func() { <-firstTry.Done() })
-	go func() {
-		defer func() { <-c.client.unconfirmedQueued }()
-		err := c.sendInTurn(call)
+	backlog, send := c.client.backlog.Load(), c.sending(call)
+	backlog.start(func() { <-firstTry.Done() })
+	go backlog.run(c.ctx, func(ctx context.Context) {
+		err := c.client.releases.retry(ctx, send)
 		tried()
 		// A try of the check may still be on its way. It takes nothing after a settlement, but is charged again after a refund.
-		if refusalIn(err).Status == http.StatusNotFound || (err == nil && call.Path == refundPath) {
-			time.Sleep(transport.TryMax)
-			_ = c.sendInTurn(call)
+		mayBeLate := refusalIn(err).Status == http.StatusNotFound || (err == nil && call.Path == refundPath)
+		if mayBeLate && transport.Sleep(ctx, transport.TryMax) {
+			_ = c.client.releases.retry(ctx, send)
 		}
-	}()
-}
-
-func (c *charges) sendInTurn(call *transport.Call) error {
-	waiting, cancel := context.WithTimeout(c.ctx, backgroundMax)
-	defer cancel()
-	select {
-	case c.client.unconfirmedRunning <- struct{}{}:
-		defer func() { <-c.client.unconfirmedRunning }()
-		return c.client.expect(c.ctx, call, backgroundMax, nil)
-	case <-waiting.Done():
-		return waiting.Err()
-	}
+	})
 }

@@ -20,6 +20,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"onceward/internal/transport"
@@ -70,12 +71,13 @@ type Client struct {
 	database    Driver
 	ownDatabase ownDatabase
 	// mayTrace is true if the HTTP client may add the trace of a call's context.
-	mayTrace   bool
-	background tasks
-	// These have an element for each settlement or refund of unconfirmed items that is queued or running.
-	unconfirmedQueued, unconfirmedRunning chan struct{}
-	policies                              knownPolicies
-	rates                                 rateClaims
+	mayTrace bool
+	backlog  atomic.Pointer[backlog]
+	// results has the steps that store what is known. releases has those that give back what may never have been taken. In an
+	// outage each request can leave one of these, and they must not crowd the results out.
+	results, releases retryQueue
+	policies          knownPolicies
+	rates             rateClaims
 	// rawRefused says whether a proxy or a mock has recently refused the raw body of a response.
 	rawRefused recently
 	// loggedUnwritten says whether a handler without a status has recently been logged.
@@ -109,10 +111,10 @@ func New(config Config) (*Client, error) {
 		logger:     config.Logger,
 		onFailOpen: config.OnFailOpen,
 		mayTrace:   config.HTTPClient != nil,
-
-		unconfirmedQueued:  make(chan struct{}, unconfirmedQueuedMax),
-		unconfirmedRunning: make(chan struct{}, unconfirmedRunningMax),
+		results:    newRetryQueue(),
+		releases:   newRetryQueue(),
 	}
+	client.backlog.Store(newBacklog())
 	token, err := client.tokenSource(config)
 	if err != nil {
 		return nil, err
@@ -135,11 +137,14 @@ func New(config Config) (*Client, error) {
 }
 
 // Shutdown ends the background sweeps, and sends the events that this process has committed, for at most Config.Deadline. It
-// then waits for the completions, settlements and refunds that are still being retried, and closes the idle connections. Call
-// it after your server's Shutdown, and before you close your Database. The client stays usable.
+// then waits for the completions, settlements and refunds that are still being retried, until ctx ends, or for Config.Deadline
+// if ctx has no deadline. If any are left, it ends their retries, logs each, and returns an error.
+//
+// Call it after your server's Shutdown, and before you close your Database. It closes the idle connections, but the client
+// stays usable.
 func (c *Client) Shutdown(ctx context.Context) error {
 	defer c.transport.CloseIdle()
-	return cmp.Or(c.stopSweeping(ctx), c.background.wait(ctx))
+	return cmp.Or(c.stopSweeping(ctx), c.endBacklog(ctx))
 }
 
 // PutPolicy creates or replaces a policy, like map[string]any{"rate": "10/min", "burst": 2}.

@@ -68,6 +68,13 @@ func contextWithCosts(ctx context.Context, policies []string) (context.Context, 
 	return ctx, known
 }
 
+// isAnySet returns whether the work has set a cost under any policy.
+func (c *costs) isAnySet() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.amounts) > 0
+}
+
 // settle returns the cost under a policy, if one was set. A later one comes too late.
 func (c *costs) settle(policy string) (cost int64, isSet bool) {
 	c.mu.Lock()

@@ -1,6 +1,7 @@
 package onceward_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -78,6 +79,21 @@ func TestOnlyAnEventThatANodeNamesIsLeftOut(t *testing.T) {
 	})
 	same(t, []any{"200 "}, told(post(url, "")))
 	same(t, []any{"[{third} {first}]"}, eventsOf(account))
+}
+
+func TestAnEventThatItsSchemaRefusesIsLoggedWithItsKeyAndPayload(t *testing.T) {
+	client, log := loggingClient()
+	account, eventType := newName(), newName()
+	schemas := map[string]any{"1": map[string]any{"type": "object", "required": []string{"id"}}}
+	strict := map[string]any{"name": eventType, "description": "strict", "schemas": schemas, "validatePayloads": true}
+	must(0, client.Call(ctx, http.MethodPost, "/api/v1/event-type", strict, nil))
+	until(t, func() bool {
+		key := newName()
+		must(onceward.Once(ctx, client, account, key, func(ctx context.Context) (int, error) {
+			return 1, onceward.AttemptOf(ctx).Publish(eventType, map[string]int{"order": 17})
+		}))
+		return log.count(fmt.Sprintf(`account=%s key=%s type=%s payload="{\"order\":17}"`, account, key, eventType)) == 1
+	})
 }
 
 func TestNoOtherRefusalOfACompletionDropsAnEvent(t *testing.T) {

@@ -21,8 +21,6 @@ const (
 	batchedBytesMax = 16 << 10
 	// After a proxy or a mock has refused a raw body, bodies are sent in JSON for retryRawAfter.
 	retryRawAfter = time.Minute
-
-	keyMayStayOpen = "onceward: an idempotency key may stay open"
 )
 
 // A heldKey is an idempotency key that an attempt holds.
@@ -89,17 +87,21 @@ func (h *heldKey) abandon() {
 	if h.rollBack(); h.isKeyless {
 		return
 	}
-	_, _ = persist(h, func(deadline time.Duration) (any, error) {
+	_ = h.persist(h.client.results, func(ctx context.Context, deadline time.Duration) error {
 		// A begin that is still on its way can't take the key again, once the attempt's id is retired.
-		return nil, h.client.expect(h.ctx, h.call("abandon", map[string]any{"retire": true}), deadline, nil)
-	})
+		return h.client.expect(ctx, h.call("abandon", map[string]any{"retire": true}), deadline, nil)
+	}, h.logNotFreed)
+}
+
+func (h *heldKey) logNotFreed(err error) {
+	h.logError("onceward: an idempotency key may stay open", "error", err)
 }
 
 // abandoning returns the step that frees the key of an attempt without a token, if that has it, and retires its id.
-func (h *heldKey) abandoning(attemptID string) func(deadline time.Duration) (any, error) {
-	return func(deadline time.Duration) (any, error) {
+func (h *heldKey) abandoning(attemptID string) step {
+	return func(ctx context.Context, deadline time.Duration) error {
 		body := map[string]any{"account": h.account, "key": h.key, "attempt_id": attemptID}
-		return nil, h.client.expect(h.ctx, post(transport.Lease, "/v1/idempotency/abandon", h.account, body), deadline, nil)
+		return h.client.expect(ctx, post(transport.Lease, "/v1/idempotency/abandon", h.account, body), deadline, nil)
 	}
 }
 
@@ -112,51 +114,66 @@ func (h *heldKey) finish(result outcome) (isKept bool, err error) {
 	return h.complete(result)
 }
 
-// complete leaves out the response or the events that a node's error names, so that the key is completed with the rest.
-// Any other refusal is an error.
+// complete goes on in the background if the client's deadline passes.
 func (h *heldKey) complete(result outcome) (isKept bool, err error) {
-	return persist(h, func(deadline time.Duration) (bool, error) {
-		for {
-			err := h.sendCompletion(result, deadline)
-			refusal, isKept := refusalIn(err), !result.response.isNotKept()
-			var others []pendingEvent
-			for index, event := range result.events {
-				if !refusal.blames(fmt.Sprintf("messages[%d]", index)) {
-					others = append(others, event)
-				}
-			}
-			switch {
-			case len(others) < len(result.events):
-				h.client.log().ErrorContext(h.ctx, "onceward: an event of an idempotency key is not published", "account", h.account, "key", h.key, "error", err)
-				result.events = others
-			case isKept && refusal.blames("response"):
-				h.warn("onceward: the response of an idempotency key is not kept", "error", err)
-				result.response = notKept(result.response.Status)
-			default:
-				return isKept, err
-			}
+	err = h.persist(h.client.results, func(ctx context.Context, deadline time.Duration) error {
+		return h.tryToComplete(ctx, &result, deadline)
+	}, func(err error) {
+		types := make([]string, len(result.events))
+		for index, event := range result.events {
+			types[index] = event.eventType
 		}
+		h.logError("onceward: the response of an idempotency key was not stored, so the key may stay open",
+			"status", result.response.Status, "events", types, "error", err)
 	})
+	// After an error, result may belong to the background.
+	return err == nil && !result.response.isNotKept(), err
 }
 
-// persist runs a step with the client's deadline. If that passes, the step runs again in the background.
-func persist[T any](h *heldKey, step func(deadline time.Duration) (T, error)) (T, error) {
-	value, err := step(h.client.deadline)
-	if errors.Is(err, ErrUnavailable) {
-		retryInBackground(h, step)
+// tryToComplete removes the response or the events that a node's error names from result, so that the key is completed
+// with the rest. Any other refusal is an error.
+func (h *heldKey) tryToComplete(ctx context.Context, result *outcome, deadline time.Duration) error {
+	for {
+		err := h.sendCompletion(ctx, *result, deadline)
+		refusal := refusalIn(err)
+		var others []pendingEvent
+		for index, event := range result.events {
+			if refusal.blames(fmt.Sprintf("messages[%d]", index)) {
+				h.logError("onceward: an event of an idempotency key is not published", "type", event.eventType, "payload", string(event.payload), "error", err)
+			} else {
+				others = append(others, event)
+			}
+		}
+		switch {
+		case len(others) < len(result.events):
+			result.events = others
+		case !result.response.isNotKept() && refusal.blames("response"):
+			h.warn("onceward: the response of an idempotency key is not kept", "error", err)
+			result.response = notKept(result.response.Status)
+		default:
+			return err
+		}
 	}
-	return value, err
 }
 
-func retryInBackground[T any](h *heldKey, step func(deadline time.Duration) (T, error)) {
-	h.client.background.start(func() {
-		if _, err := step(backgroundMax); err != nil && !isFenced(err) {
-			h.client.log().ErrorContext(h.ctx, keyMayStayOpen, "account", h.account, "key", h.key, "error", err)
+// persist runs a step with the client's deadline. If that passes, the step is retried in the background.
+func (h *heldKey) persist(queue retryQueue, step step, logFailure func(error)) error {
+	err := step(h.ctx, h.client.deadline)
+	if errors.Is(err, ErrUnavailable) {
+		h.retryInBackground(queue, step, logFailure)
+	}
+	return err
+}
+
+func (h *heldKey) retryInBackground(queue retryQueue, step step, logFailure func(error)) {
+	h.client.inBackground(h.ctx, func(ctx context.Context) {
+		if err := queue.retry(ctx, step); err != nil && !isFenced(err) {
+			logFailure(err)
 		}
 	})
 }
 
-func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
+func (h *heldKey) sendCompletion(ctx context.Context, result outcome, deadline time.Duration) error {
 	client, response := h.client, result.response
 	messages := make([]json.RawMessage, len(result.events))
 	for index, event := range result.events {
@@ -168,7 +185,7 @@ func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 	if len(response.Body) > batchedBytesMax && response.BodyEncoding == "" && !client.rawRefused.within(retryRawAfter) {
 		call := callWith(storedResponse{Status: response.Status, Headers: response.Headers})
 		call.Body, call.ContentType = slices.Concat(call.Body, []byte("\n"), []byte(response.Body)), "application/octet-stream"
-		reply, err := client.transport.Do(h.ctx, call, deadline)
+		reply, err := client.transport.Do(ctx, call, deadline)
 		if err != nil || reply.Status < 300 {
 			return err
 		} else if reply.IsFromNode {
@@ -181,7 +198,7 @@ func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 	if len(call.Body) <= batchedBytesMax && !(client.mayTrace && len(result.events) > 0) {
 		call.Kind = transport.Complete
 	}
-	return client.expect(h.ctx, call, deadline, nil)
+	return client.expect(ctx, call, deadline, nil)
 }
 
 func (h *heldKey) call(operation string, body map[string]any) *transport.Call {
@@ -191,6 +208,10 @@ func (h *heldKey) call(operation string, body map[string]any) *transport.Call {
 
 func (h *heldKey) warn(message string, attributes ...any) {
 	h.client.log().WarnContext(h.ctx, message, append([]any{"account", h.account, "key", h.key}, attributes...)...)
+}
+
+func (h *heldKey) logError(message string, attributes ...any) {
+	h.client.log().ErrorContext(h.ctx, message, append([]any{"account", h.account, "key", h.key}, attributes...)...)
 }
 
 // isFenced returns whether another attempt has taken the key over, or a person has settled it.

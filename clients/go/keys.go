@@ -121,10 +121,10 @@ func (c *Client) beginOrWait(ctx context.Context, claim claim) (held *heldKey, r
 	lost := &heldKey{client: c, ctx: context.WithoutCancel(ctx), claim: claim}
 	if refusalIn(err).Code == "indeterminate" {
 		// The lease that has ended may be this attempt's own. Only the caller's retry can tell.
-		_, _ = persist(lost, lost.abandoning(attemptID))
+		_ = lost.persist(c.releases, lost.abandoning(attemptID), lost.logNotFreed)
 		return nil, nil, fmt.Errorf("%w: the lease of the key may have ended before its work began", ErrUnavailable)
 	}
-	retryInBackground(lost, lost.abandoning(attemptID))
+	lost.retryInBackground(c.releases, lost.abandoning(attemptID), lost.logNotFreed)
 	return nil, nil, err
 }
 

@@ -16,7 +16,7 @@ var (
 	// call that did the work still returns the result.
 	ErrResultNotKept = errors.New("onceward: the work is done, but its result is not kept")
 	// ErrCompletionPending means that the work is done, but the cluster doesn't know that yet. The call returns the
-	// result, and the client keeps trying for a minute.
+	// result, and the client keeps trying until its shutdown.
 	ErrCompletionPending = errors.New("onceward: the work is done, but its key is not completed yet")
 	// ErrReleased means that the work has called [Attempt.Release], so its key is free and its receipt is rolled back.
 	ErrReleased = errors.New("onceward: the work has released its key")

@@ -198,7 +198,9 @@ func TestShutdownWaitsForACompletionThatIsRetried(t *testing.T) {
 	})
 	isDown.Store(false)
 	same(t, []any{"paid", true}, got, errors.Is(err, onceward.ErrCompletionPending))
-	same(t, []any{nil, "completed"}, client.Shutdown(ctx), stateOf(account, "k"))
+	patient, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	same(t, []any{nil, "completed"}, client.Shutdown(patient), stateOf(account, "k"))
 }
 
 func TestCallsGoToTheLeaderThatANodeNames(t *testing.T) {

@@ -60,7 +60,7 @@ func (c *Client) checkDatabase(identity string) *databaseCheck {
 	}
 	go func() {
 		defer end()
-		ctx, cancel := context.WithTimeout(context.Background(), backgroundMax)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		own, err := onlyValue(table{database: c.database}.query(ctx, identifyDatabase))
 		if err == nil {

@@ -3,6 +3,7 @@ package onceward_test
 import (
 	"errors"
 	"io"
+	"strings"
 	"testing"
 	"time"
 
@@ -16,28 +17,36 @@ var monthly = spec{"algorithm": "calendar", "rate": "100/month", "plans": spec{"
 func TestEachEndOfReservedWorkFreesItsSlotAndSettlesItsCost(t *testing.T) {
 	client := newClient()
 	slots, tokens, calls := newPolicy(spec{"algorithm": "concurrency", "limit": 1}), newPolicy(monthly), newPolicy(monthly)
-	for cost, work := range map[int64]func(*onceward.Reservation) error{
-		7:  func(r *onceward.Reservation) error { return r.SetCost(7) },
-		0:  func(r *onceward.Reservation) error { return r.SetCost(0, tokens) },
-		40: func(*onceward.Reservation) error { return io.EOF },
-		9:  func(r *onceward.Reservation) error { panic(r.SetCost(9)) },
+	for steps, charged := range map[string]struct{ tokens, calls int64 }{
+		"": {40, 1}, "cost": {7, 1}, "zero": {0, 1}, "error": {0, 0}, "panic": {0, 0}, "cost error": {7, 1}, "cost panic": {7, 1},
 	} {
+		work := func(reservation *onceward.Reservation) (err error) {
+			for _, step := range strings.Fields(steps) {
+				map[string]func(){
+					"cost":  func() { must(0, reservation.SetCost(7)) },
+					"zero":  func() { must(0, reservation.SetCost(0, tokens)) },
+					"error": func() { err = io.EOF },
+					"panic": func() { panic("broken") },
+				}[step]()
+			}
+			return err
+		}
 		key := newName() + "/ü ?"
 		limits := []onceward.Limit{{Policy: slots, Key: key}, {Policy: tokens, Key: key, Cost: 40}, {Policy: calls, Key: key, Final: true}}
 		usage := func(policy string) onceward.Usage {
 			return must(client.Usage(ctx, onceward.Limit{Policy: policy, Key: key}))
 		}
 		func() {
-			defer func() { same(t, []any{cost == 9}, recover() != nil) }()
+			defer func() { same(t, []any{strings.HasSuffix(steps, "panic")}, recover() != nil) }()
 			err := client.Reserve(ctx, limits, func(reservation *onceward.Reservation) error {
 				var refusal *onceward.RateLimitedError
 				same(t, []any{true}, errors.As(client.Reserve(ctx, limits, nil), &refusal))
 				same(t, []any{"slots", int64(40), true}, refusal.Decision.Reason, usage(tokens).Reserved, reservation.SetCost(1, calls) != nil)
 				return work(reservation)
 			})
-			same(t, []any{cost == 40}, err == io.EOF)
+			same(t, []any{strings.HasSuffix(steps, "error")}, err == io.EOF)
 		}()
-		same(t, []any{int64(0), cost, int64(0), int64(1)}, usage(slots).Used, usage(tokens).Used, usage(tokens).Reserved, usage(calls).Used)
+		same(t, []any{steps, int64(0), charged.tokens, int64(0), charged.calls}, steps, usage(slots).Used, usage(tokens).Used, usage(tokens).Reserved, usage(calls).Used)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 	"unicode/utf8"
@@ -64,9 +63,6 @@ type admission struct {
 	outer *admission
 	// isWaived is true if later middleware has kept the request from its handler.
 	isWaived atomic.Bool
-	// hasFailedBeforeBody is true if the response has failed before the first byte of its body.
-	hasFailedBeforeBody atomic.Bool
-	settled             sync.Once
 }
 
 type admissionKey struct{}
@@ -75,10 +71,7 @@ type admissionKey struct{}
 // response is written.
 func waive(ctx context.Context) {
 	for a, _ := ctx.Value(admissionKey{}).(*admission); a != nil; a = a.outer {
-		// Without a lease, the admission doesn't watch the response.
-		if a.isWaived.Store(true); !a.hasLease() {
-			a.settle(0)
-		}
+		a.isWaived.Store(true)
 	}
 }
 
@@ -121,9 +114,8 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		a.charges.renewFor(leaseRenewMax)
 		a.outer, _ = r.Context().Value(admissionKey{}).(*admission)
 		a.request = a.request.WithContext(context.WithValue(a.request.Context(), admissionKey{}, a))
-		defer a.settle(0)
 	}
-	if (a.charges != nil && l.hasLease()) || (a.counted != nil && l.Counts != nil) || l.Resets != nil {
+	if a.charges != nil || (a.counted != nil && l.Counts != nil) || l.Resets != nil {
 		l.serveAndSettle(w, a.request, next, a.end)
 	} else {
 		next.ServeHTTP(w, a.request)
@@ -176,7 +168,8 @@ func (a *admission) items() (items []item, err error) {
 		plan = a.Plan(r)
 	}
 	add := func(policy string, cost int64) {
-		item := itemOf(policy, a.key, cost, "")
+		// A node takes a greater cost for a mistake, but it is only one more that can never fit.
+		item := itemOf(policy, a.key, min(cost, costMax), "")
 		if item.Policy != "" {
 			item.Plan = plan
 		}
@@ -290,22 +283,26 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 
 // end resets the key or settles the charges. status is 0 if it is unknown, as when the client has left before it.
 func (a *admission) end(status int, hasFailedBeforeBody bool) {
-	a.hasFailedBeforeBody.Store(hasFailedBeforeBody)
 	if slices.Contains(a.Resets, status) {
 		a.reset()
 	} else if a.counted != nil && !a.isCounted(status) {
 		memoryOfProcess.GiveBack(a.counted)
 	}
-	if a.charges != nil {
-		a.settle(status)
+	if a.charges == nil {
+		return
 	}
+	outcome := status
+	if hasFailedBeforeBody {
+		outcome = http.StatusInternalServerError
+	}
+	costOf := func(estimate chargedItem) int64 { return a.costOf(estimate, status, outcome) }
+	a.charges.settle(costOf, a.isWaived.Load() || isFreeUnderQuota(outcome), a.Timeout)
 }
 
-// settle has an effect only once.
-func (a *admission) settle(status int) {
-	a.settled.Do(func() {
-		a.charges.settle(func(estimate item) int64 { return a.costOf(estimate, status) }, a.isWaived.Load(), a.Timeout)
-	})
+// isFreeUnderQuota returns whether the app doesn't know the caller, has refused it by a limit, or has failed. With the option
+// Counts, all items are leased, so that decides instead.
+func isFreeUnderQuota(status int) bool {
+	return status == http.StatusUnauthorized || status == http.StatusTooManyRequests || status >= 500
 }
 
 // isCounted is true without a status. Otherwise a client could guess for free by hanging up.
@@ -313,22 +310,19 @@ func (a *admission) isCounted(status int) bool {
 	return a.Counts == nil || status == 0 || slices.Contains(a.Counts, status)
 }
 
-// costOf returns what the request pays for a leased item.
-func (a *admission) costOf(estimate item, status int) int64 {
-	if !a.isCounted(status) || slices.Contains(a.Slots, estimate.name()) {
+// costOf returns what the request pays for a leased item. outcome is the status, or 500 if the response has failed before its body.
+func (a *admission) costOf(estimate chargedItem, status, outcome int) int64 {
+	if !a.isCounted(status) || slices.Contains(a.Slots, estimate.name()) || (a.isWaived.Load() && a.client.mayBeQuota(estimate)) {
 		return 0
 	} else if !slices.Contains(a.reserves, estimate.name()) {
 		return *estimate.Cost
-	}
-	if a.hasFailedBeforeBody.Load() {
-		status = http.StatusInternalServerError
 	}
 	switch cost, isSet := a.costs.settle(estimate.name()); {
 	case a.isWaived.Load():
 		return 0
 	case isSet:
 		return cost
-	case status >= 300 && !slices.Contains(a.Counts, status):
+	case outcome >= 300 && !slices.Contains(a.Counts, outcome):
 		return 0
 	}
 	return *estimate.Cost

@@ -41,7 +41,7 @@ type RateLimitOptions struct {
 	Slots []string
 	// Reserve has an estimate for each of its policies. The handler replaces it with [SetCost].
 	Reserve map[string]func(*http.Request) int64
-	// Counts are the statuses that are charged. The default is all.
+	// Counts are the statuses that are charged. By default, a rate counts all, and a quota all but 401, 429 and 5xx.
 	Counts []int
 	// Resets are the statuses that clear the key, as after a login. They need Key, and exclude Counts, Slots and Reserve.
 	// With a rate in Limits, they also need Scope.

@@ -37,8 +37,8 @@ func (r *Reservation) SetCost(cost int64, policies ...string) error {
 // Reserve takes slots and estimates from up to 16 limits, or from none of them, and holds them while work runs. If a limit
 // refuses, the error is a [*RateLimitedError]. Otherwise it returns the error of work.
 //
-// However work ends, its slots are freed and its cost is settled. A cost that was set stands. Without one, the estimate
-// counts, also after an error or a panic.
+// However work ends, its slots are freed and its cost is settled. A cost that was set stands. Without one, work that
+// succeeds pays the estimate. Work that returns an error or panics pays nothing, not even under a Final quota.
 func (c *Client) Reserve(ctx context.Context, limits []Limit, work func(*Reservation) error) error {
 	items, err := leasedItemsOf(limits)
 	if err != nil {
@@ -61,13 +61,18 @@ func (c *Client) Reserve(ctx context.Context, limits []Limit, work func(*Reserva
 	}
 	costsContext, costs := contextWithCosts(context.Background(), policies)
 	charges.renewFor(Never)
-	defer charges.settle(func(estimate item) int64 {
-		if cost, isSet := costs.settle(estimate.name()); isSet {
-			return cost
-		}
-		return *estimate.Cost
-	}, false, c.deadline)
-	return work(&Reservation{decision, costsContext})
+	hasSucceeded := false
+	defer func() {
+		charges.settle(func(estimate chargedItem) int64 {
+			if cost, isSet := costs.settle(estimate.name()); isSet || !hasSucceeded {
+				return cost
+			}
+			return *estimate.Cost
+		}, !hasSucceeded && !costs.isAnySet(), c.deadline)
+	}()
+	err = work(&Reservation{decision, costsContext})
+	hasSucceeded = err == nil
+	return err
 }
 
 // Lease reserves like [Client.Reserve], for work that another process does. A refusal is a decision, and no error. That
@@ -97,7 +102,8 @@ func (c *Client) ExtendLease(ctx context.Context, requestID string, lease time.D
 	return c.expect(ctx, limitsCall(transport.Lease, "extend", reservedBuckets(items), requestID, lease), c.deadline, nil)
 }
 
-// SettleLease ends a lease of [Client.Lease]. costs has the real cost for each policy. A policy without one costs its estimate.
+// SettleLease ends a lease of [Client.Lease]. costs has the real cost for each policy. A policy without one costs its estimate,
+// so pass 0 for work that has failed.
 func (c *Client) SettleLease(ctx context.Context, requestID string, limits []Limit, costs map[string]int64) error {
 	items, err := leaseItemsOf(requestID, limits)
 	if err != nil {

@@ -76,6 +76,17 @@ func TestEchosOwnAdapterNeverMakesASuccessOfAnError(t *testing.T) {
 	}
 }
 
+func TestAQuotaChargesNothingForEchosErrors(t *testing.T) {
+	with, app := newLayers(t, io.Discard), echo.New()
+	metered := oncewardecho.Wrap(oneCallAMonth(t, with))
+	app.POST("/stranger", func(echo.Context) error { return echo.ErrUnauthorized }, metered)
+	app.POST("/broken", func(echo.Context) error { return io.EOF }, metered)
+	app.POST("/missing", func(echo.Context) error { return echo.ErrNotFound }, metered)
+	expect(t, app, "/stranger", "401", "401")
+	expect(t, app, "/broken", "500", "500")
+	expect(t, app, "/missing", "404", "429")
+}
+
 func TestAPlainLimitLeavesErrorsToEchosOuterMiddleware(t *testing.T) {
 	with, app := newLayers(t, io.Discard), echo.New()
 	app.Use(func(next echo.HandlerFunc) echo.HandlerFunc {

@@ -2,6 +2,7 @@
 package frameworks
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -36,6 +37,14 @@ func newLayers(t *testing.T, log io.Writer) layers {
 		client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/day"}, Key: user, Counts: []int{401}, Timeout: 30 * time.Second}),
 		client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/hour"}, Scope: "login", Key: user, Resets: []int{200}, Timeout: 30 * time.Second}),
 	}
+}
+
+func oneCallAMonth(t *testing.T, with layers) func(http.Handler) http.Handler {
+	if err := with.client.PutPolicy(context.Background(), with.user, map[string]any{"algorithm": "calendar", "rate": "1/month"}); err != nil {
+		t.Fatal(err)
+	}
+	user := func(*http.Request) string { return with.user }
+	return with.client.RateLimit(onceward.RateLimitOptions{Limits: []string{with.user}, Key: user, Timeout: 30 * time.Second})
 }
 
 // post uploads a file, with the path as the key. It returns the status, the body, and whether that was a replay.

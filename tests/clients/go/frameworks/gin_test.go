@@ -138,6 +138,17 @@ func TestAnErrorThatGinWritesLatePublishesAndCostsNothing(t *testing.T) {
 	}
 }
 
+func TestAQuotaChargesNothingForGinsErrors(t *testing.T) {
+	with := newLayers(t, io.Discard)
+	app, metered := inGin(with, oncewardgin.Wrap), oncewardgin.Wrap(oneCallAMonth(t, with))
+	app.POST("/stranger", metered, func(c *gin.Context) { c.AbortWithStatus(401) })
+	app.POST("/noted", metered, func(c *gin.Context) { _ = c.Error(io.EOF) })
+	app.POST("/silent", metered, func(*gin.Context) {})
+	expect(t, app, "/stranger", "401", "401")
+	expect(t, app, "/noted", "418 late", "418 late")
+	expect(t, app, "/silent", "200", "429")
+}
+
 func TestNoEarlierHandlerMakesASuccessOfTheMiddlewaresFailure(t *testing.T) {
 	engine := gin.New()
 	engine.Use(func(c *gin.Context) { c.Next(); c.JSON(200, "an envelope") })
