@@ -14,6 +14,8 @@ import uvicorn
 from mock_node import MockNode, Tasks, Threads
 
 from onceward_client import AsyncOnceward, Onceward
+from onceward_client._backlog import _backlogs
+from onceward_client._calls import take
 from onceward_client._key_memory import memory
 from onceward_client.testing import FakeCluster
 
@@ -22,6 +24,14 @@ from onceward_client.testing import FakeCluster
 def without_earlier_counts():
     """The fallback's counts belong to the process, and a mock may get the port of an earlier one."""
     memory.counts.clear()
+
+
+@pytest.fixture(autouse=True)
+def without_later_retries():
+    """A client that isn't closed would call the port of its mock until the last test has ended."""
+    yield
+    for backlog in _backlogs.copy():
+        take(backlog.finish(0))
 
 
 @pytest.fixture

@@ -14,13 +14,15 @@ from typing import Any
 import httpx
 import pytest
 import sites
-from fastapi import Depends, FastAPI
+from django.http import Http404
+from fastapi import Depends, FastAPI, HTTPException
 from fastapi.sse import EventSourceResponse
 from mock_node import decision, wait_until
 from sites import ASYNC, Layer, Wire
 from starlette.middleware import Middleware
 from starlette.middleware.base import BaseHTTPMiddleware
 from starlette.requests import ClientDisconnect
+from werkzeug.exceptions import NotFound
 from werkzeug.serving import make_server
 
 from onceward_client import AsyncOnceward, Limit, Onceward, Unavailable, asgi, wsgi
@@ -219,10 +221,44 @@ def test_the_500_of_two_layers_costs_no_quota(shop: Any) -> None:
 
 
 @every_adapter
-def test_what_the_handler_answers_costs_a_quota_and_no_further_call(shop: Any) -> None:
-    post = shop.start({"limit": "bill"}, shop.keys, {"limit": "bill-rate"})
-    statuses = [post(f"/?{query}", headers={"idempotency-key": query}).status_code for query in ("status=429", "crash")]
-    assert (statuses, shop.used("bill"), shop.wire.count("refund")) == ([429, 500], 2, 0)
+@pytest.mark.parametrize("options", [{}, {"slots": "bill-slots"}], ids=["plain", "leased"])
+def test_a_401_a_429_and_a_5xx_cost_a_rate_but_no_quota(shop: Any, onceward: Onceward, account: str, options: Layer) -> None:
+    post = shop.start({"limit": ["bill", "bill-rate"], **options})
+    for query in "status=401", "status=429", "status=500", "status=503", "crash":
+        with suppress(RuntimeError):
+            post(f"/?{query}")
+        assert shop.used("bill") == 0, query
+    assert [post(f"/?status={status}").status_code for status in (200, 302, 403, 404)] == [200, 302, 403, 404]
+    assert (shop.used("bill"), shop.wire.count("refund"), onceward.usage("bill-rate", account).remaining) == (4, 5, 91)
+
+
+@pytest.mark.parametrize("kind", ["wsgi"])
+@pytest.mark.parametrize("cost", [101, 10**13])
+def test_a_cost_above_the_limit_is_refused_for_good(shop: Any, cost: int) -> None:
+    response = shop.start({"limit": "bill-rate", "cost": lambda _: cost})("/")
+    assert (response.status_code, response.headers.get("retry-after"), "does not help" in response.text) == (429, None, True)
+
+
+@every_adapter
+def test_a_404_that_the_handler_raises_costs_a_quota(shop: Any, kind: str) -> None:
+    def handler(*_: object) -> Any:
+        raise Http404 if "django" in kind else HTTPException(404) if kind in ASYNC else NotFound
+
+    assert (shop.start({"limit": "bill"}, handler=handler)("/").status_code, shop.used("bill")) == (404, 1)
+
+
+@pytest.mark.parametrize(("options", "used"), [({"limit": "bill"}, 1), ({"reserve": {"bill": 40}}, 40)])
+def test_a_failure_after_a_hang_up_is_charged(
+    nodes: list[str], onceward: Onceward, account: str, options: Layer, used: int
+) -> None:
+    async def app(scope: Any, receive: Any, send: Any) -> None:
+        while (await receive())["type"] != "http.disconnect":
+            has_left.set()
+        raise ClientDisconnect
+
+    has_left = asyncio.Event()
+    call_asgi(asgi.RateLimit(app, AsyncOnceward(nodes), key=lambda _: account, timeout=30, **options), None, has_left)
+    assert onceward.usage("bill", account).used == used
 
 
 @every_adapter
@@ -349,10 +385,10 @@ def test_a_stream_that_a_hang_up_finds_at_its_yield_sets_its_cost_in_its_cleanup
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_block_that_fails_without_a_cost_pays_the_estimate(
+def test_a_block_that_fails_without_a_cost_pays_nothing(
     nodes: list[str], onceward: Onceward, account: str, is_async: bool
 ) -> None:
-    limits = [Limit("bill-tokens", account, 4_000)]
+    limits = [Limit("bill-tokens", account, 4_000), Limit("bill", account, reserve=False)]
 
     async def fail() -> None:
         async with AsyncOnceward(nodes, deadline=100) as client, client.reserve(limits):
@@ -364,7 +400,8 @@ def test_a_block_that_fails_without_a_cost_pays_the_estimate(
     else:
         with pytest.raises(BrokenPipeError), onceward.reserve(limits):
             raise BrokenPipeError
-    assert onceward.usage("bill-tokens", account).used == 4_000
+    usage = onceward.usage("bill-tokens", account)
+    assert (usage.used, usage.reserved, onceward.usage("bill", account).used) == (0, 0, 0)
 
 
 EVENTS = [b'data: {"choices":[{"delta":{"content":"Hi"}}]}\n\n', b"data: [DONE]\n\n"]

@@ -1,6 +1,7 @@
 """The events of a completion, and what becomes of a completion that is shed or refused."""
 
 import json
+import re
 
 import httpx
 import pytest
@@ -80,6 +81,7 @@ def test_only_the_events_that_a_node_names_are_left_out(onceward, account, caplo
     assert complete(onceward, account, messages)
     assert (messages, published(onceward, account)) == ([event("a"), event("b")], ["a", "b"])
     assert caplog.text.count("is not published") == 2
+    assert re.search(f"'list' of the idempotency key 'k' of the account '{account}' .* its payload: \\[1]", caplog.text)
 
 
 @pytest.mark.parametrize("size", [300_000, 5_000_000])

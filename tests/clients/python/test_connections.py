@@ -122,6 +122,7 @@ def test_one_client_serves_the_loops_of_several_threads(mock_node):
 def test_greenlets_share_batches_and_one_that_is_killed_harms_no_other(mock_node):
     node = mock_node()
     node.decide = lambda body: decision(True, remaining=int(body["checks"][0]["key"]))
+    node.instead = lambda call: (200, {}) if call.path.endswith("refund") else None
     code = f"""
         from gevent import monkey
         monkey.patch_all()

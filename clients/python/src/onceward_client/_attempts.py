@@ -14,6 +14,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
 from ._calls import Pause, Steps, Unavailable, problem_of
@@ -21,7 +22,7 @@ from ._clock import monotonic
 from ._errors import Fenced, Refused, refusal
 from ._log import log
 from ._messages import with_application
-from ._nodes import Call, Nodes
+from ._nodes import Call, Nodes, to_json
 from ._transport.exchange import Response
 from ._transport.routes import BEGINS, COMPLETIONS
 
@@ -29,8 +30,6 @@ T = TypeVar("T")
 #: A response as the cluster stores it.
 Stored = dict[str, Any]
 
-# How long a step is retried in the background. By then, a shard that can have a leader has one.
-BACKGROUND_MAX = 60.0
 # How long the lease of a handler is renewed. After that, the key of one that hangs follows `on_lease_expiry`.
 RENEW_MAX = 600.0
 # The shortest lease that a node grants.
@@ -93,10 +92,10 @@ def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -
                 _waiters.add(call)
     except BaseException as error:
         if may_have_applied and not isinstance(error, GeneratorExit):
-            nodes.start(_abandon_by_id(nodes, begin))
+            _abandon_by_id(nodes, begin)
         raise
     if may_have_applied and response.status_code not in (200, 201):
-        nodes.start(_abandon_by_id(nodes, begin))
+        _abandon_by_id(nodes, begin)
         if code == "indeterminate":
             # It may be this attempt's own lease that has ended. Then the key is about to be free, and needs no person.
             raise Unavailable("a begin got no response, and a lease of the key has ended meanwhile")
@@ -109,10 +108,15 @@ def _begin_call(begin: dict[str, Any], wait: float) -> Call:
     return call
 
 
-def _abandon_by_id(nodes: Nodes, begin: dict[str, Any]) -> Steps[None]:
+def _abandon_by_id(nodes: Nodes, begin: dict[str, Any]) -> None:
     """Frees the key if the attempt has it, and retires its id, so that a `begin` that is still on its way takes nothing."""
     names = {name: begin[name] for name in ("account", "key", "attempt_id")}
-    yield from nodes.request(Call("POST", "/v1/idempotency/abandon", names, (begin["account"],)), BACKGROUND_MAX)
+    call, name = Call("POST", "/v1/idempotency/abandon", names, (begin["account"],)), _name(begin["account"], begin["key"])
+    nodes.backlog.add(partial(nodes.request, call), lambda: f"the release of {name}, which may have been taken", is_doubtful=True)
+
+
+def _name(account: str, key: str) -> str:
+    return f"the idempotency key {key!r} of the account {account!r}"
 
 
 def lease_expiry(given: str | None, has_receipt: bool) -> str:
@@ -176,19 +180,25 @@ class Held:
         """Also retires the attempt's id, so that a `begin` that is still on its way can't take the key again."""
         # A key that isn't freed follows `on_lease_expiry`, which is safe.
         with suppress(Unavailable):
-            yield from self._persist(lambda deadline: self._request("abandon", {"retire": True}, deadline))
+            steps = partial(self._request, "abandon", {"retire": True})
+            yield from self._persist(steps, lambda: f"the release of {_name(self.account, self.key)}")
 
     def complete(self, stored: Stored, messages: list[Any]) -> Steps[bool]:
         """Stores the response, or returns false. Publishes the messages, but removes those that a node refuses from the list."""
-        return self._persist(lambda deadline: self._try_complete(stored, messages, deadline))
 
-    def _persist(self, steps: Callable[[float], Steps[T]]) -> Steps[T]:
+        def describe() -> str:
+            types = [message["eventType"] for message in messages]
+            return f"the response of {_name(self.account, self.key)}, with the status {stored['status']} and the events {types}"
+
+        return self._persist(partial(self._try_complete, stored, messages), describe)
+
+    def _persist(self, steps: Callable[[float], Steps[T]], describe: Callable[[], str]) -> Steps[T]:
         try:
             return (yield from steps(self.deadline))
         except (Refused, GeneratorExit):
             raise
         except BaseException:
-            self.nodes.start(steps(BACKGROUND_MAX))
+            self.nodes.backlog.add(steps, describe)
             raise
 
     def _try_complete(self, stored: Stored, messages: list[Any], deadline: float) -> Steps[bool]:
@@ -207,8 +217,9 @@ class Held:
             blames_response = not fields or any(name.startswith("response") for name in fields)
             if refused := sorted(named & set(range(len(messages))), reverse=True):
                 for index in refused:
-                    event_type = messages.pop(index)["eventType"]
-                    log.error("the event %r of the idempotency key %r is not published: %s", event_type, self.key, error)
+                    message, name = messages.pop(index), _name(self.account, self.key)
+                    event_type, payload = message["eventType"], to_json(message["payload"])
+                    log.error("the event %r of %s is not published: %s; its payload: %s", event_type, name, error, payload)
             elif is_kept and blames_response and response.status_code in (400, 413):
                 log.warning("the response of the idempotency key %r is not kept: %s", self.key, error)
                 stored, is_kept = not_kept(stored["status"]), False

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
-from ._attempts import BACKGROUND_MAX
+from ._backlog import log_unstored
 from ._calls import Pause, Steps, Unavailable
 from ._clock import monotonic
 from ._connections import Stop
@@ -26,7 +26,18 @@ A = TypeVar("A")
 #: The tokens of each policy and key.
 Amounts = dict[tuple[str, str], int]
 
-_NOT_SETTLED = "a limit was not settled or refunded: %s"
+
+class _Ending(NamedTuple):
+    """A settlement or a refund."""
+
+    call: Call
+    kind: str
+    #: The policy, the key and the cost of each limit.
+    costs: list[tuple[str, str, int]]
+
+    def describe(self) -> str:
+        items = (f"{cost} for the key {key!r} under the policy {policy!r}" for policy, key, cost in self.costs)
+        return f"the {self.kind} of {', '.join(items)}"
 
 
 class Charge:
@@ -80,44 +91,54 @@ class Charge:
     def _is_leased(self, limit: Fields) -> bool:
         return self.lease is not None and limit[4]
 
-    def settle(self, cost_of: Callable[[str, int], int], deadline: float, is_waived: bool = False) -> Steps[None]:
+    def settle(
+        self, cost_of: Callable[[str, int], int], deadline: float, is_waived: bool = False, has_failed: bool = False
+    ) -> Steps[None]:
         """`cost_of` gets a leased policy and its estimate. With `is_waived`, quotas cost nothing, whether leased or not.
 
-        Only the first call has an effect, and it waits up to `deadline` seconds.
+        With `has_failed`, those without a lease cost nothing. Only the first call has an effect, and it waits up to `deadline`
+        seconds.
         """
         if not self.is_open:
             return
         self.is_open = False
         if self._stop_renewing is not None:
             self._stop_renewing()
-        if refunds := self._calls(self._maybe_taken, cost_of, is_waived):
-            _queue_refunds(self._nodes, refunds)
-        calls = self._calls(self._held, cost_of, is_waived)
+        for ending in self._endings(self._maybe_taken, cost_of, is_waived, has_failed):
+            _queue_doubtful(self._nodes, ending)
+        endings, end = self._endings(self._held, cost_of, is_waived, has_failed), monotonic() + deadline
         try:
-            yield from self._send(calls, deadline)
+            while endings:
+                yield from _send(self._nodes, endings[0], max(end - monotonic(), 0))
+                del endings[0]
         except GeneratorExit:
             raise
         except BaseException as error:
-            self._nodes.start(self._send_later(calls))
+            for ending in endings:
+                self._nodes.backlog.add(partial(_send, self._nodes, ending), ending.describe)
             if not isinstance(error, Unavailable):
                 raise
 
-    def _calls(self, limits: Sequence[tuple[Fields, bool]], cost_of: Callable[[str, int], int], is_waived: bool) -> list[Call]:
-        """The settlement of the leased limits, and a refund for each other quota that is waived."""
+    def _endings(
+        self, limits: Sequence[tuple[Fields, bool]], cost_of: Callable[[str, int], int], is_waived: bool, has_failed: bool = False
+    ) -> list[_Ending]:
+        """The settlement of the leased limits, and a refund for each other quota if the work is waived or has failed."""
         if self.call.id is None:
             return []
-        free = _amounts(limit for limit, is_quota in limits if is_quota and is_waived and not self._is_leased(limit))
-        refunds = [refund_call(*bucket, cost, self.call.id) for bucket, cost in free.items()]
+        is_free = is_waived or has_failed
+        free = _amounts(limit for limit, is_quota in limits if is_quota and is_free and not self._is_leased(limit))
+        refunds = [_Ending(refund_call(*name, cost, self.call.id), "refund", [(*name, cost)]) for name, cost in free.items()]
         quotas = {limit[0] for limit, is_quota in limits if is_quota}
         costs = [
             (policy, key, 0 if is_waived and policy in quotas else cost_of(policy, estimate))
             for (policy, key), estimate in _amounts(limit for limit, _ in limits if self._is_leased(limit)).items()
         ]
-        return [lease_call(costs, self.call.id), *refunds] if costs else refunds
+        return [_Ending(lease_call(costs, self.call.id), "settlement", costs), *refunds] if costs else refunds
 
     def _refund(self) -> None:
-        if self.call.may_have_applied and (calls := self._calls(self._unconfirmed(self._limits), lambda *_: 0, is_waived=True)):
-            _queue_refunds(self._nodes, calls)
+        if self.call.may_have_applied:
+            for ending in self._endings(self._unconfirmed(self._limits), lambda *_: 0, is_waived=True):
+                _queue_doubtful(self._nodes, ending)
 
     def _renew(self, buckets: list[tuple[str, str]], lease: float, renew_for: float) -> Steps[None]:
         """Renews the lease three times in its length. It goes on after a refusal, because each bucket is renewed by itself."""
@@ -132,48 +153,24 @@ class Charge:
             except (Unavailable, Refused) as error:
                 log.warning("the lease of a limit was not renewed: %s", error)
 
-    def _send(self, calls: list[Call], deadline: float) -> Steps[None]:
-        """Removes each call from the list once it has its response."""
-        end = monotonic() + deadline
-        while calls:
-            response = yield from self._nodes.request(calls[0], max(end - monotonic(), 0))
-            del calls[0]
-            if response.status_code != 200:
-                log.error(_NOT_SETTLED, Refused(response))
 
-    def _send_later(self, calls: list[Call]) -> Steps[None]:
-        try:
-            yield from self._send(calls, BACKGROUND_MAX)
-        except Unavailable as error:
-            log.error(_NOT_SETTLED, error)
+def _send(nodes: Nodes, ending: _Ending, deadline: float) -> Steps[None]:
+    response = yield from nodes.request(ending.call, deadline)
+    if response.status_code != 200:
+        log_unstored(ending.describe(), Refused(response))
 
 
-def _queue_refunds(nodes: Nodes, calls: list[Call]) -> None:
-    nodes.pending_refunds.append((calls, monotonic() + BACKGROUND_MAX))
-    nodes.start(_drain_refunds(nodes))
+def _queue_doubtful(nodes: Nodes, ending: _Ending, again_at: float | None = None) -> None:
+    """Ends what a check with an unknown outcome may have taken. Most such checks have taken nothing."""
 
+    def send(deadline: float) -> Steps[None]:
+        if again_at is not None:
+            yield Pause(max(again_at - monotonic(), 0))
+        if (yield from nodes.request(ending.call, deadline)).status_code == 404 and again_at is None:
+            # The check may still be on its way.
+            _queue_doubtful(nodes, ending, monotonic() + TRY_MAX)
 
-def _drain_refunds(nodes: Nodes) -> Steps[None]:
-    """Sends the pending refunds. If no permit is free, the threads or tasks that hold one send them."""
-    while nodes.pending_refunds and nodes.refund_permits.acquire(blocking=False):
-        try:
-            # Another thread may have emptied the queue.
-            with suppress(Unavailable, IndexError):
-                yield from _send_refunds(nodes, *nodes.pending_refunds.popleft())
-        finally:
-            nodes.refund_permits.release()
-
-
-def _send_refunds(nodes: Nodes, calls: list[Call], expires_at: float) -> Steps[None]:
-    unknown = []
-    for call in calls:
-        if (left := expires_at - monotonic()) > 0 and (yield from nodes.request(call, left)).status_code == 404:
-            unknown.append(call)
-    if unknown:
-        # The check may still be on its way.
-        yield Pause(TRY_MAX)
-    for call in unknown:
-        yield from nodes.request(call, BACKGROUND_MAX)
+    nodes.backlog.add(send, lambda: f"{ending.describe()}, whose check may have arrived", is_doubtful=True)
 
 
 def _amounts(limits: Iterable[Fields]) -> Amounts:

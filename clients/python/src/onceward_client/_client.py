@@ -16,6 +16,7 @@ from ._attempts import RENEW_MAX
 from ._billing import ChargedPeriod, add_credits, history
 from ._calls import Steps
 from ._charges import check
+from ._clock import monotonic
 from ._connections import AsyncConnections, Connections, Route
 from ._errors import Refused
 from ._fail_open import OnFailOpen
@@ -52,6 +53,13 @@ class _Calls:
         `request` is what a `key` function gets. Raises `UnknownAddress`, for which the limit responds with 503.
         """
         return client_address(request, self._nodes.proxies)
+
+    def _finish(self) -> Steps[float]:
+        """Returns what is left of the client's deadline."""
+        left = yield from finish_sweeping(self._nodes)
+        end = monotonic() + left
+        yield from self._nodes.backlog.finish(end)
+        return max(end - monotonic(), 0.0)
 
     def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None, transaction: Any) -> Steps[str]:
         if transaction is not _NO_TRANSACTION:
@@ -98,8 +106,8 @@ class Onceward(_Calls):
             sweep_in_background(self._nodes, database_of(database, is_async=False), is_early=True)
 
     def close(self) -> None:
-        """First sends the events that this client has committed, for at most `deadline` seconds."""
-        self._connections.close(self._nodes.all, self._connections.run(finish_sweeping(self._nodes)))
+        """First sends the committed events and the unconfirmed results, for at most `deadline` seconds. Logs what is left."""
+        self._connections.close(self._nodes.all, self._connections.run(self._finish()))
 
     def __enter__(self) -> Onceward:
         return self
@@ -126,11 +134,15 @@ class Onceward(_Calls):
     def reserve(self, limits: Limits, *, lease: float = 30.0) -> Iterator[Reservation]:
         """Holds slots and estimates for a `with` block, or raises `RateLimited`. Every way out of the block settles them.
 
+        A block that raises an `Exception` without having set a cost pays nothing.
         They are renewed in the background, and expire `lease` seconds after this process dies.
         """
         reservation = self._connections.run(reserve(self._nodes, limits, lease))
         try:
             yield reservation
+        except Exception:
+            reservation._has_failed = True
+            raise
         finally:
             self._connections.run(reservation._settle(self._nodes.deadline))
 
@@ -263,6 +275,7 @@ class AsyncOnceward(_Calls):
         route = Route(Token(token, token_file, is_async=True), transport, proxy, ca)
         self._connections = AsyncConnections(route)
         self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=True, on_fail_open=on_fail_open, proxies=proxies)
+        self._connections.resume_backlog = self._nodes.backlog.resume
         if database is not None:
             transaction = database_of(database, is_async=True)
             self._connections.on_new_loop = partial(sweep_in_background, self._nodes, transaction)
@@ -273,7 +286,8 @@ class AsyncOnceward(_Calls):
 
     async def close(self) -> None:
         self._connections.on_new_loop = lambda: None
-        await self._connections.close(self._nodes.all, await self._connections.run(finish_sweeping(self._nodes)))
+        self._connections.enter_loop()
+        await self._connections.close(self._nodes.all, await self._connections.run(self._finish()))
 
     async def __aenter__(self) -> AsyncOnceward:
         self._connections.enter_loop()
@@ -295,6 +309,9 @@ class AsyncOnceward(_Calls):
         reservation = await self._connections.run(reserve(self._nodes, limits, lease))
         try:
             yield reservation
+        except Exception:
+            reservation._has_failed = True
+            raise
         finally:
             await self._connections.run(reservation._settle(self._nodes.deadline))
 

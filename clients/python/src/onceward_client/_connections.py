@@ -233,7 +233,8 @@ class AsyncConnections:
     def __init__(self, route: Route) -> None:
         self._route = route
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Loop] = {}
-        #: It is called in each event loop that begins to use the client.
+        #: These two are called in each event loop that begins to use the client.
+        self.resume_backlog: Callable[[], object] = lambda: None
         self.on_new_loop: Callable[[], object] = lambda: None
 
     def enter_loop(self) -> None:
@@ -248,6 +249,7 @@ class AsyncConnections:
             raise RuntimeError("this transport has connections of the parent process: make a client after the fork")
         _forget_closed(self._loops)
         new = self._loops.setdefault((pid, loop), _Loop(self._route, loop))
+        self.resume_backlog()
         self.on_new_loop()
         return new
 

@@ -51,7 +51,7 @@ class ResultNotKept(Refused):
 
 
 class CompletionPending(Unavailable):
-    """The work is done, but no node has confirmed its result. The client keeps trying for a minute."""
+    """The work is done, but no node has confirmed its result. The client keeps trying until it is closed."""
 
     def __init__(self, result: Any = None) -> None:
         super().__init__("the work is done, but no node has confirmed its result yet")

@@ -24,7 +24,7 @@ class RateLimited(Refused):
 
 
 class Cost:
-    """What the work has really cost. If it isn't set, the estimates count."""
+    """What the work has really cost. If it isn't set, the estimates count, unless the work fails."""
 
     def __init__(self, policies: Iterable[str] = ()) -> None:
         self._policies = set(policies)
@@ -61,9 +61,13 @@ class Reservation:
         self.decision = decision
         self.cost = cost
         self._lease = lease
+        self._has_failed = False
 
     def _settle(self, deadline: float) -> Steps[None]:
-        return self._lease.settle(self.cost._settle, deadline)
+        return self._lease.settle(self._cost_of, deadline, has_failed=self._has_failed and not self.cost._amounts)
+
+    def _cost_of(self, policy: str, estimate: int) -> int:
+        return self.cost._settle(policy, 0 if self._has_failed else estimate)
 
 
 def reserve(nodes: Nodes, limits: Limits, length: float) -> Steps[Reservation]:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import math
 import re
-import threading
-from collections import deque
 from collections.abc import Callable, Sequence
 from json.encoder import encode_basestring
 from typing import Any
 from urllib.parse import parse_qs
 from uuid import UUID
 
+from ._backlog import Backlog
 from ._calls import Steps, Unavailable, repeat
 from ._clock import monotonic
 from ._connections import AsyncConnections, Connections, Route
@@ -30,9 +29,6 @@ from ._warnings import Warnings
 TRY_MAX = 2.5
 # The longest backoff. A cluster has new leaders within seconds.
 BACKOFF_MAX = 2.0
-# How many checks with an unknown outcome are refunded at once, and how many more may wait.
-REFUNDS_IN_FLIGHT_MAX = 100
-PENDING_REFUNDS_MAX = 10_000
 # A node that has failed is tried last for this long.
 AVOID = 1.0
 # So is a node that has sent nothing for this long while a call that can be batched waits for it.
@@ -126,9 +122,8 @@ class Nodes:
         self.is_direct = route.is_direct
         #: Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one.
         self.raw_refused_until = -math.inf
-        self.refund_permits = threading.Semaphore(REFUNDS_IN_FLIGHT_MAX)
-        #: The refunds of each check with an unknown outcome, and when they expire. A full queue drops its oldest entry.
-        self.pending_refunds: deque[tuple[list[Call], float]] = deque(maxlen=PENDING_REFUNDS_MAX)
+        # At the program's exit, no event loop is left to send anything.
+        self.backlog = Backlog(connections.start, wait_at_exit=0.0 if is_async else deadline)
         self._leaders = Leaders(len(self.all))
         count = len(self.all)
         self._rotations = [[(first + step) % count for step in range(count)] for first in range(count)]

@@ -68,7 +68,7 @@ class RateLimit(Layer):
         if not self._has_started:
             await self._start_or_fail(scope, receive, send)
         if scope["type"] not in ("http", "websocket"):
-            return await self.app(scope, receive, send)
+            return await self.app(scope, storing_at_shutdown(self._onceward._nodes, receive), send)
         verdict = await self._run(self._limiter.admit(request_of(scope), scope.get(ATTEMPT), self._route))
         if isinstance(verdict, Reply):
             if scope["type"] == "http":
@@ -116,7 +116,7 @@ class Idempotency(Layer):
             await self._start_or_fail(scope, receive, send)
         self._key_handler.start_sweep()
         if scope["type"] != "http":
-            return await self.app(scope, storing_at_shutdown(receive), send)
+            return await self.app(scope, storing_at_shutdown(self._onceward._nodes, receive), send)
         if self._key_handler.database is not None:
             replace_waiting_threads()
         own_state(scope)[ATTEMPT] = scope.get(ATTEMPT)

@@ -37,6 +37,7 @@ from ._middleware.rate_limit import Limiter, LimitOptions, unknown_address
 from ._middleware.starlette_hooks import storing_at_shutdown, watch_streams, watch_tasks
 from ._middleware.threads import replace_waiting_threads
 from ._multipart import Body, form_parts
+from ._nodes import Nodes
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -64,7 +65,13 @@ class Routes:
         """A dependency sees no response, so this adds middleware for that. It stays inside of all other middleware."""
         if app.middleware_stack is not None:
             raise RuntimeError("install must be called before the application starts")
-        hooked = Middleware(_Hooked, routes=app.routes, key_headers=self._key_headers, with_receipts=self._with_receipts)
+        hooked = Middleware(
+            _Hooked,
+            nodes=self._onceward._nodes,
+            routes=app.routes,
+            key_headers=self._key_headers,
+            with_receipts=self._with_receipts,
+        )
         app.user_middleware.append(hooked)
         app.add_exception_handler(_EarlyResponse, self._respond)
         # A dependency in the option `key` raises it outside of the limiter.
@@ -239,7 +246,10 @@ class _Hooks:
 
 class _Hooked(Layer):
     @deferring_errors
-    def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[KeyHandler]) -> None:
+    def __init__(
+        self, app: App, nodes: Nodes, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[KeyHandler]
+    ) -> None:
+        self._nodes = nodes
         self.app, self._routes, self._key_headers, self._with_receipts = app, routes, key_headers, with_receipts
         if not self._is_made_late:
             _check_buckets(routes)
@@ -256,7 +266,7 @@ class _Hooked(Layer):
         for key_handler in self._with_receipts:
             key_handler.start_sweep()
         if scope["type"] not in ("http", "websocket"):
-            await self.app(scope, storing_at_shutdown(receive), send)
+            await self.app(scope, storing_at_shutdown(self._nodes, receive), send)
         elif scope["type"] == "http" and any(name in self._key_headers for name, _ in scope["headers"]):
             await to_its_end(self._handle(scope, receive, send), scope)
         else:

@@ -102,7 +102,10 @@ class Limits:
         return result
 
     def put(self, policy: str, spec: Json) -> None:
-        """A token bucket keeps its remaining tokens."""
+        """A token bucket keeps its remaining tokens. Without `overrides`, blocked keys stay blocked."""
+        blocks = {key: own for key, own in (self._specs.get(policy, {}).get("overrides") or {}).items() if own == "deny"}
+        if blocks and spec.get("overrides") is None:
+            spec["overrides"] = blocks
         items = [{"policy": policy, "key": key} for (name, key), used in self._used.items() if name == policy and used]
         before = list(map(self._bucket, items))
         self._specs[policy] = spec
@@ -169,7 +172,7 @@ class Limits:
             return result
         result |= {"allowed": False, "reason": "no_plan" if bucket.limit is None else kind, "retry_after_ms": None}
         # A limit of 0 stands for an empty bucket.
-        if bucket.limit is not None and (cost <= bucket.limit or bucket.limit == 0 or bucket.is_plain):
+        if bucket.limit is not None and (cost <= bucket.limit or bucket.limit == 0):
             result["retry_after_ms"] = 1000
             if tells_more:
                 result["denied_by"] = "reservations" if cost <= bucket.limit - usage["used"] else "usage"

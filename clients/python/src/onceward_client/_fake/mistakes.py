@@ -33,7 +33,6 @@ def rules_of(policies: Policies, apps: Container[str], call: list[str], body: Js
             for item in body["checks"]:
                 yield from _of_item(policies.specs.get(item.get("policy")), item)
                 yield _is_within(item.get("cost"), not is_peek, 10**12), "a cost is 1 to 10^12"
-                yield not policies.bucket(item).refuses(item.get("cost", 1)), "a cost is at most the limit"
                 yield has_lease or is_peek or policies.bucket(item).algorithm != "concurrency", "slots need a lease"
         case ["POST", "v1", "limits", "settle"]:
             yield all(_is_within(item.get("cost"), 0, 10**12) for item in body["checks"]), "a cost is 0 to 10^12"

@@ -21,14 +21,9 @@ class Bucket(NamedTuple):
     plan: str | None
     is_exempt: bool
     assignment: Json | None
-    #: Without plans and billing, a cost above the limit is a mistake of the caller.
-    is_plain: bool
     is_shadow: bool
     ban_ms: int
     on_unavailable: str
-
-    def refuses(self, cost: int) -> bool:
-        return self.is_plain and not (self.is_exempt or self.is_shadow) and 0 < (self.limit or 0) < cost
 
 
 class Policies:
@@ -46,11 +41,10 @@ class Policies:
         patterns = (spec.get("exempt") or ()) if own != "deny" else ()
         is_exempt = any(key.startswith(one[:-1]) if one.endswith("*") else key == one for one in patterns)
         limit = _limit(own or plans.get(plan, spec))
-        is_plain = not (plans or spec.get("keep_periods") or spec.get("overage"))
         algorithm, is_shadow, ban_ms = spec.get("algorithm") or "token_bucket", bool(spec.get("shadow")), spec.get("ban_ms") or 0
         on_unavailable = spec.get("on_unavailable") or ("deny" if algorithm in ("calendar", "concurrency") else "local")
         on_unavailable = "local" if is_shadow else on_unavailable
-        return Bucket(name, algorithm, limit, plan, is_exempt, assignment, is_plain, is_shadow, ban_ms, on_unavailable)
+        return Bucket(name, algorithm, limit, plan, is_exempt, assignment, is_shadow, ban_ms, on_unavailable)
 
     def assign(self, policy: str, changes: list[Json]) -> Reply:
         for change in changes:

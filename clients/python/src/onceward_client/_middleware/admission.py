@@ -33,6 +33,8 @@ class Handling:
     is_waived: bool = False
     #: The task of a handler that goes on although its request is cancelled.
     task: asyncio.Future[Any] | None = None
+    #: The status of a handler whose response has been replaced, because it is not stored yet.
+    status: int | None = None
 
 
 def state_of(request: Request) -> MutableMapping[str, Any]:
@@ -54,10 +56,16 @@ def waive(request: Request, is_waived: bool = True) -> None:
         handling.is_waived = is_waived
 
 
+def note_status(request: Request, status: int) -> None:
+    """Lets limits further outside charge this status. The retry of the request is a replay, which is free."""
+    if handling := _shared_by_layers(request).get(HANDLING):
+        handling.status = status
+
+
 def handling_of(request: Request) -> Handling:
     """For a request that a limit has just admitted. A sub-request finds the object of its parent."""
     handling: Handling = _shared_by_layers(request).setdefault(HANDLING, Handling())
-    handling.is_waived = False
+    handling.is_waived, handling.status = False, None
     return handling
 
 
@@ -88,6 +96,7 @@ class Admission:
     #: Whether the client is known to have hung up.
     has_left: bool = False
     _status: int | None = None
+    _has_left_early: bool = False
     _bytes_left: int | None = None
     _has_sent_bytes: bool = False
 
@@ -112,9 +121,24 @@ class Admission:
     def _is_waived(self) -> bool:
         return self.handling is not None and self.handling.is_waived
 
-    def start(self, method: str, status: int, headers: Headers) -> None:
+    @property
+    def _charged_status(self) -> int | None:
+        """Without a status, the request counts. Otherwise a client could guess for free by hanging up."""
+        return None if self._has_left_early else (self.handling and self.handling.status) or self._status
+
+    @property
+    def _has_failed(self) -> bool:
+        """Whether the caller is unknown or refused, or the handler has failed. That costs no quota."""
+        status = self._charged_status
+        return status is not None and (status in (401, 429) or status >= 500)
+
+    def _note_status(self, status: int) -> None:
+        self._has_left_early |= self.has_left and self._status is None
         self._status = status
-        if not (self.needs_body or self._is_waived):
+
+    def start(self, method: str, status: int, headers: Headers) -> None:
+        self._note_status(status)
+        if not (self.needs_body or self._is_waived or self._has_failed):
             self.charge = None
         length = next((value for name, value in headers if name.lower() == "content-length"), "")
         self._bytes_left = 0 if method == "HEAD" or status in (204, 304) else int(length) if length.isdecimal() else None
@@ -134,18 +158,17 @@ class Admission:
             passed.give_back()
         charge, self.charge = self.charge, None
         if charge is not None:
-            yield from charge.settle(self._cost_of, self.timeout, self._is_waived)
+            yield from charge.settle(self._cost_of, self.timeout, self._is_waived, self._has_failed)
         resets, self.resets = self.resets, None
         if resets and self._status and self._status in resets:
             yield from resets[self._status](passed is not None)
 
     @property
     def _is_free(self) -> bool:
-        # Without a status, the request counts. Otherwise a client could guess for free by hanging up.
-        return self.counts is not None and self._status not in (None, *self.counts)
+        return self.counts is not None and self._charged_status not in (None, *self.counts)
 
     def _cost_of(self, policy: str, estimate: int) -> int:
-        status = self._status
+        status = self._charged_status
         if policy in self.slots or self._is_free:
             return 0
         if self.cost is None or policy not in self.reserves:
@@ -162,7 +185,7 @@ class Admission:
     def _note_failure(self) -> None:
         """A failure before the first byte of the body counts as a 500. A hang-up is no failure, and a WebSocket has no body."""
         if self._status is None or not (self._has_sent_bytes or self.has_left or self._status == 101):
-            self._status = 500
+            self._note_status(500)
 
 
 class WatchedBody:

@@ -13,6 +13,7 @@ from .._log import log
 from .._messages import add_message, checked_account
 from ..receipts._receipt import Receipt
 from ..receipts._transaction import is_conflict
+from .admission import note_status
 from .key_settings import KeySettings
 from .messages import Headers, Reply, Request, problem
 from .stored import to_stored
@@ -132,6 +133,8 @@ class Attempt:
             return IN_PROGRESS
         except (Unavailable, Refused) as error:
             log.warning("the response of the idempotency key %r is not stored yet: %s", self.key, error)
+            if self._stored is not None:
+                note_status(self._request, self._stored["status"])
             return NOT_STORED
         finally:
             self._stop_renewing()

@@ -40,7 +40,7 @@ def with_late_disconnect(receive: Receive, admission: Admission) -> Receive:
         await _wait_for_cost(admission, disconnect[1])
         return disconnect[0]
 
-    return receive_late if admission.reserves else receive
+    return receive_late
 
 
 async def wait_for_clean_up(admission: Admission) -> None:

@@ -213,6 +213,9 @@ class Limiter:
         for policy, amount, reserve in costs:
             if amount is None:
                 raise TypeError("the function for a cost or an estimate must return a whole number, not None")
+            if isinstance(amount, int) and amount > COST_MAX:
+                # A node takes a greater cost for a mistake, but it is only one more that can never fit.
+                amount = COST_MAX
             if policy in self._stored:
                 limits.append((policy, key, amount, plan, reserve))
             else:

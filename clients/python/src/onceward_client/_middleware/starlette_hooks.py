@@ -15,8 +15,10 @@ from contextvars import Context, ContextVar
 from functools import cache, partial, wraps
 from typing import Any, Protocol
 
+from .._clock import monotonic
 from .._libraries import unsupported
 from .._log import log
+from .._nodes import Nodes
 from .asgi_messages import Message, Receive
 
 Task = Callable[[], Awaitable[None]]
@@ -129,8 +131,11 @@ async def close_streams(made: list[object]) -> None:
             log.exception("the clean-up of a stream has failed")
 
 
-def storing_at_shutdown(receive: Receive) -> Receive:
-    """The `receive` of a lifespan. Uvicorn cancels what outlasts its graceful timeout, but waits only for the lifespan."""
+def storing_at_shutdown(nodes: Nodes, receive: Receive) -> Receive:
+    """The `receive` of a lifespan. Uvicorn cancels what outlasts its graceful timeout, but waits only for the lifespan.
+
+    It then ends the process with its signal, so no function of `atexit` runs.
+    """
 
     async def receive_watched() -> Message:
         message = await receive()
@@ -138,6 +143,7 @@ def storing_at_shutdown(receive: Receive) -> Receive:
             loop = asyncio.get_running_loop()
             for ended in [ended for task, ended in running.copy().items() if task and task.get_loop() is loop and task.cancel()]:
                 await ended.wait()
+            await nodes.run(nodes.backlog.finish(monotonic() + nodes.deadline))
         return message
 
     return receive_watched
