@@ -24,7 +24,7 @@ export class ResultNotKept extends Refused {
   readonly result: unknown;
 }
 
-/** The work is done, but no node has confirmed its result. The client keeps trying for a minute. */
+/** The work is done, but no node has confirmed its result. The client keeps trying until it is closed. */
 export class CompletionPending extends Unavailable {
   /** What the work returned. */
   readonly result: unknown;
@@ -98,7 +98,7 @@ export interface Decision extends LimitResult {
   results: LimitResult[];
 }
 
-/** What the work has really cost. If it isn't set, the estimate counts. In the middleware, an error status or a failure before the body's first byte then costs nothing. */
+/** What the work has really cost. If it isn't set, the estimate counts, unless the work throws. In the middleware, an error status or a failure before the body's first byte costs nothing either. */
 export interface Cost {
   /** Sets the cost under one policy, or under all reserved ones that have none of their own. The last call counts. */
   set(cost: number, policy?: string): void;
@@ -303,8 +303,8 @@ export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
   /**
-   * Sends the committed events, for at most `deadlineMs`. Then it closes the idle connections to the nodes, and stops sweeping and
-   * refunding checks with an unknown outcome. It never rejects, and a later call opens a new connection.
+   * Sends the committed events and the unconfirmed results, for at most `deadlineMs`, and logs what is left. Then it closes the
+   * idle connections to the nodes, and stops sweeping and retrying. It never rejects, and a later call opens a new connection.
    */
   close(): Promise<void>;
   /**
@@ -420,7 +420,7 @@ export interface LimitOptions<R> {
   slots?: string | string[];
   /** A request reserves an estimate under each of these policies. Its handler sets the real cost with `costOf`. */
   reserve?: Record<string, number | OfRequest<R, number>>;
-  /** Only responses with these statuses cost tokens. Each request takes them first, and the others give them back. */
+  /** Only responses with these statuses cost tokens. Each request takes them first, and the others give them back. Default: all, but 401, 429 and 5xx cost no quota. */
   counts?: number[];
   /** A response with one of these statuses clears the `key`, as after a login. All other statuses count. With a rate, it needs a `scope`. */
   resets?: number[];

@@ -1,5 +1,6 @@
 // The calls of Onceward's API that most services need, and one for any API that takes an `Idempotency-Key`.
 
+import { performance } from "#clock";
 import { addCredits, history } from "./src/billing.js";
 import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
@@ -70,11 +71,12 @@ export class Onceward {
   }
 
   async close() {
-    const sending = stopSweeping(this.#nodes);
+    const [sending, end] = [stopSweeping(this.#nodes), performance.now() + this.#nodes.deadlineMs];
     if (sending.length > 0) {
       const deadline = new Promise((resolve) => setTimeout(resolve, this.#nodes.deadlineMs).unref());
       await Promise.race([Promise.all(sending), deadline]);
     }
+    if (!this.#nodes.backlog.isEmpty) await this.#nodes.backlog.finish(end);
     this.#nodes.close();
   }
 

@@ -6,9 +6,9 @@ var __getOwnPropNames = Object.getOwnPropertyNames;
 var __getProtoOf = Object.getPrototypeOf;
 var __hasOwnProp = Object.prototype.hasOwnProperty;
 var __name = (target, value) => __defProp(target, "name", { value, configurable: true });
-var __export = (target, all) => {
-  for (var name in all)
-    __defProp(target, name, { get: all[name], enumerable: true });
+var __export = (target, all2) => {
+  for (var name in all2)
+    __defProp(target, name, { get: all2[name], enumerable: true });
 };
 var __copyProps = (to, from, except, desc) => {
   if (from && typeof from === "object" || typeof from === "function") {
@@ -230,25 +230,25 @@ __name(fromLatin1, "fromLatin1");
 var toBase64 = /* @__PURE__ */ __name((bytes2) => btoa(toLatin1(bytes2)), "toBase64");
 var fromBase64 = /* @__PURE__ */ __name((text) => fromLatin1(atob(text)), "fromBase64");
 function concat(parts) {
-  const all = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
+  const all2 = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
   let at = 0;
   for (const part of parts) {
-    all.set(part, at);
+    all2.set(part, at);
     at += part.length;
   }
-  return all;
+  return all2;
 }
 __name(concat, "concat");
 async function digest(parts) {
-  const all = new Uint8Array(parts.reduce((length, part) => length + 8 + part.length, 0));
-  const lengths = new DataView(all.buffer);
+  const all2 = new Uint8Array(parts.reduce((length, part) => length + 8 + part.length, 0));
+  const lengths = new DataView(all2.buffer);
   let at = 0;
   for (const part of parts) {
     lengths.setBigUint64(at, BigInt(part.length));
-    all.set(part, at + 8);
+    all2.set(part, at + 8);
     at += 8 + part.length;
   }
-  return await sha256(all);
+  return await sha256(all2);
 }
 __name(digest, "digest");
 
@@ -338,9 +338,9 @@ var Addresses = class {
   }
   #lookUp() {
     const begun = new Promise((resolve) => (0, import_node_crypto2.randomBytes)(1, resolve));
-    const found = new Promise((resolve, reject) => import_node_dns.default.lookup(this.#name, { all: true }, (error, all) => error ? reject(error) : resolve(all)));
-    const stored = found.finally(() => this.#lookup = void 0).then((all) => {
-      const addresses = all.map(({ address }) => address);
+    const found = new Promise((resolve, reject) => import_node_dns.default.lookup(this.#name, { all: true }, (error, all2) => error ? reject(error) : resolve(all2)));
+    const stored = found.finally(() => this.#lookup = void 0).then((all2) => {
+      const addresses = all2.map(({ address }) => address);
       this.known = [.../* @__PURE__ */ new Set([...this.known.filter((address) => addresses.includes(address)), ...addresses])];
     });
     if (this.known.length === 0) return { begun, ended: stored };
@@ -481,7 +481,7 @@ var HttpTransport = class {
     if (body !== void 0 || !["GET", "HEAD", "DELETE", "OPTIONS"].includes(method.toUpperCase())) fields.push("content-length", String(import_node_buffer.Buffer.byteLength(body ?? "")));
     const lookup = /* @__PURE__ */ __name((_name, _options, done) => {
       const found = onlyAddress ? Promise.resolve([onlyAddress]) : this.#addresses.inOrder(exchange);
-      found.then((all) => done(null, all.map((address) => ({ address, family: (0, import_node_net2.isIP)(address) }))), (error) => done(error, []));
+      found.then((all2) => done(null, all2.map((address) => ({ address, family: (0, import_node_net2.isIP)(address) }))), (error) => done(error, []));
     }, "lookup");
     const options = {
       protocol,
@@ -525,6 +525,7 @@ var sharesIo = globalThis.navigator?.userAgent !== "Cloudflare-Workers";
 var connect3 = /* @__PURE__ */ __name((url, ca) => sharesIo ? connect2(url, ca) : connect(url), "connect");
 var currentRequest = shared("currentRequest", new import_node_async_hooks.AsyncLocalStorage());
 var inThisContext = /* @__PURE__ */ __name((run3) => import_node_async_hooks.AsyncLocalStorage.bind(run3), "inThisContext");
+var onExit = /* @__PURE__ */ __name((listener) => sharesIo && process.once("exit", listener), "onExit");
 var readText = /* @__PURE__ */ __name((path) => (0, import_node_fs.readFileSync)(path, "utf8"), "readText");
 function isCertificate(pem) {
   try {
@@ -663,6 +664,130 @@ async function retry(send3, { deadlineMs, backoffMaxMs, waitMaxMs = Infinity, se
 }
 __name(retry, "retry");
 
+// src/backlog.js
+var SENDERS_MAX = 16;
+var WAITING_MAX = 1e4;
+var TURN_MS = 1e4;
+var PAUSE_MS = 1e3;
+var POLL_MS = 10;
+var KEEP_ALIVE_MS = 6e4;
+var ENDED = "the client has ended before a node confirmed it";
+var all = shared("backlogs", { backlogs: /* @__PURE__ */ new Set(), turns: /* @__PURE__ */ new Set() });
+var logUnstored = /* @__PURE__ */ __name((what, why) => console.error(`onceward: not stored: ${what}: ${why}`), "logUnstored");
+function pauseTogether() {
+  return all.pause ??= Promise.allSettled(all.turns).then(() => new Promise((resolve) => void setTimeout2(resolve, PAUSE_MS).unref?.())).then(() => all.pause = void 0);
+}
+__name(pauseTogether, "pauseTogether");
+var Backlog = class {
+  static {
+    __name(this, "Backlog");
+  }
+  /** @type {Set<Entry>} The entries that wait or are being sent. */
+  #open = /* @__PURE__ */ new Set();
+  /** @type {Entry[]} */
+  #certain = [];
+  /** @type {Entry[]} */
+  #doubtful = [];
+  #senders = 0;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #keepAlive;
+  get isEmpty() {
+    return this.#open.size === 0;
+  }
+  /**
+   * Runs a step. If no node confirms it in time, this throws `Unavailable`, and the step goes on in the background.
+   * @template T
+   * @param {Step<T>} step
+   * @param {() => string} describe
+   * @param {number} deadlineMs
+   * @returns {Promise<T>}
+   */
+  async persist(step, describe2, deadlineMs) {
+    const entry = this.#openEntry(step, describe2);
+    try {
+      const result = await step(deadlineMs, entry.stop.signal);
+      this.#end(entry);
+      return result;
+    } catch (error) {
+      if (!(error instanceof Unavailable)) this.#end(entry);
+      else if (this.#certain.length >= WAITING_MAX) this.#end(entry, "too many results wait for the cluster");
+      else if (this.#open.has(entry)) this.#enqueue(entry, this.#certain);
+      throw error;
+    }
+  }
+  /**
+   * For a step that undoes a call which may never have arrived. An outage causes many, so they wait for the others.
+   * @param {Step<unknown>} step
+   * @param {() => string} describe
+   */
+  addDoubtful(step, describe2) {
+    if (this.#doubtful.length < WAITING_MAX) this.#enqueue(this.#openEntry(step, describe2), this.#doubtful);
+  }
+  /** @param {number} end Waits for the entries at most until then, and gives up the rest. */
+  async finish(end) {
+    while (!this.isEmpty && import_node_perf_hooks.performance.now() < end) await sleep(POLL_MS);
+    this.giveUp();
+  }
+  giveUp() {
+    for (const entry of this.#open) {
+      this.#end(entry, ENDED);
+      entry.stop.abort(new Unavailable(ENDED));
+    }
+    this.#certain.length = this.#doubtful.length = 0;
+  }
+  /** @type {(step: Step<unknown>, describe: () => string) => Entry} */
+  #openEntry(step, describe2) {
+    if (!all.watchesExit) onExit(() => all.backlogs.forEach((backlog) => backlog.giveUp()));
+    all.watchesExit = true;
+    const entry = { step, describe: describe2, stop: new AbortController() };
+    if (sharesIo) all.backlogs.add(this);
+    this.#open.add(entry);
+    return entry;
+  }
+  /** @type {(entry: Entry, failure?: unknown) => void} */
+  #end(entry, failure) {
+    if (this.#open.delete(entry) && failure !== void 0) logUnstored(entry.describe(), failure);
+    if (!this.isEmpty) return;
+    all.backlogs.delete(this);
+    clearTimeout2(this.#keepAlive);
+  }
+  /** @type {(entry: Entry, queue: Entry[]) => void} */
+  #enqueue(entry, queue) {
+    const { step } = entry;
+    entry.step = inThisContext((deadlineMs) => step(deadlineMs, entry.stop.signal));
+    queue.push(entry);
+    clearTimeout2(this.#keepAlive);
+    if (sharesIo) this.#keepAlive = setTimeout2(() => {
+    }, KEEP_ALIVE_MS);
+    if (this.#senders < SENDERS_MAX) void this.#sendAll();
+  }
+  async #sendAll() {
+    this.#senders++;
+    for (; ; ) {
+      const queue = this.#certain.length > 0 ? this.#certain : this.#doubtful;
+      const entry = queue.shift();
+      if (entry === void 0) break;
+      if (await this.#takeTurn(entry)) continue;
+      await (sharesIo ? pauseTogether() : sleep(PAUSE_MS));
+      if (this.#open.has(entry)) queue.push(entry);
+    }
+    this.#senders--;
+  }
+  /** @type {(entry: Entry) => Promise<boolean>} Returns whether the entry has ended. */
+  async #takeTurn(entry) {
+    const turn = entry.step(TURN_MS, entry.stop.signal);
+    if (sharesIo) all.turns.add(turn);
+    try {
+      await turn;
+      this.#end(entry);
+    } catch (error) {
+      if (!(error instanceof Unavailable)) this.#end(entry, error);
+    }
+    all.turns.delete(turn);
+    return !this.#open.has(entry);
+  }
+};
+
 // src/transport/failures.js
 var UNREACHABLE = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ENETDOWN", "ConnectionRefused"];
 var BROKEN = ["ECONNRESET", "ECONNABORTED", "EPIPE", "ETIMEDOUT", "UND_ERR_SOCKET", "UND_ERR_CONNECT_TIMEOUT", "UND_ERR_PRX_CONN", "ConnectionClosed"];
@@ -670,12 +795,12 @@ var NO_TUNNEL = "UND_ERR_ABORTED";
 var NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|error sending request/i;
 function failureOf(error) {
   const cause = [error?.cause, error?.cause?.cause].find((each) => typeof each?.code === "string") ?? error?.cause ?? error;
-  const all = Array.isArray(cause?.errors) ? cause.errors : [cause];
-  const usable = all.filter((each) => !(each?.address?.includes(":") && ["EADDRNOTAVAIL", "EAFNOSUPPORT"].includes(each.code)));
+  const all2 = Array.isArray(cause?.errors) ? cause.errors : [cause];
+  const usable = all2.filter((each) => !(each?.address?.includes(":") && ["EADDRNOTAVAIL", "EAFNOSUPPORT"].includes(each.code)));
   if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files`, cause: error };
   const kinds = usable.map((each) => kindOf(each?.code, `${error} ${each}`));
   const kind = kinds.length === 0 || kinds.includes("own") ? "own" : kinds.includes("broken") ? "broken" : "unreachable";
-  return { kind, reason: all.map((each) => each?.message ?? String(each)).join(", "), cause: error };
+  return { kind, reason: all2.map((each) => each?.message ?? String(each)).join(", "), cause: error };
 }
 __name(failureOf, "failureOf");
 function kindOf(code, message) {
@@ -832,7 +957,7 @@ var MISSES_KEPT_MS = 5e3;
 var PROBE = { method: "GET", path: "/livez", isProbe: true };
 var PROBES_OPEN_MAX = 8;
 var PROBE_TIMEOUT_MS = 1e3;
-var PAUSE_MS = 50;
+var PAUSE_MS2 = 50;
 var PAUSE_AFTER_REFUSAL_MS = 2;
 var PAUSE_WHILE_DOWN_MS = 500;
 var UNUSED_MAX_MS = 1e4;
@@ -920,7 +1045,7 @@ var Health = class {
         const timeoutMs = Math.max(PROBE_TIMEOUT_MS, this.isDown ? this.#silenceMs : 0);
         new Exchange(node, PROBE, timeoutMs, { onEnd: /* @__PURE__ */ __name(({ failure }) => probe.kind = failure?.kind ?? "broken", "onEnd") });
       }
-      const pauseMs = this.isDown ? PAUSE_WHILE_DOWN_MS : kind === "unreachable" ? PAUSE_AFTER_REFUSAL_MS : PAUSE_MS;
+      const pauseMs = this.isDown ? PAUSE_WHILE_DOWN_MS : kind === "unreachable" ? PAUSE_AFTER_REFUSAL_MS : PAUSE_MS2;
       await new Promise((resolve) => setTimeout2(resolve, pauseMs).unref?.());
     }
     if (this.#watch === watch3) this.endWatch();
@@ -1116,15 +1241,15 @@ var Batch = class {
    * @param {unknown} [cause]
    */
   async #continue(reason, cause) {
-    const [{ all }, { triesAllNodes }] = [this.#nodes, this.#entries[0].options];
+    const [{ all: all2 }, { triesAllNodes }] = [this.#nodes, this.#entries[0].options];
     this.#reasons.push(reason);
-    if (triesAllNodes && this.#tried.length < all.length) return this.#sendToNext();
+    if (triesAllNodes && this.#tried.length < all2.length) return this.#sendToNext();
     if (triesAllNodes && this.#reasons.length === 1 && this.#entries.some(({ call: call2, response }) => call2.checkId && call2.mayHaveApplied && response?.isFromNode)) {
       this.#tried.length = 0;
       return this.#sendToNext();
     }
     const isLost = triesAllNodes && this.#isLost;
-    const outcome = { isOutage: isLost && await isOutage(all, this.#signs), reason: this.#reasons.join("; "), cause };
+    const outcome = { isOutage: isLost && await isOutage(all2, this.#signs), reason: this.#reasons.join("; "), cause };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {
       this.#tried.length = this.#reasons.length = 0;
       return this.#sendToNext();
@@ -1879,13 +2004,12 @@ var Nodes = class {
   static {
     __name(this, "Nodes");
   }
-  /** @type {Set<AbortController>} The running settlements and refunds of checks whose outcome is unknown. `close` cancels them. */
-  pendingRefunds = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
   closeCount = 0;
   /** Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
+  #backlog = new Backlog();
   /** @type {Map<BatchRoute, CallQueue>} */
   #queues = /* @__PURE__ */ new Map();
   /**
@@ -1911,6 +2035,10 @@ var Nodes = class {
     this.database = database;
     this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
+  }
+  /** Where no request may wait for the I/O of another, each step is retried by itself, for as long as its request lives. */
+  get backlog() {
+    return sharesIo ? this.#backlog : new Backlog();
   }
   /**
    * @param {Call} call
@@ -1983,7 +2111,6 @@ var Nodes = class {
   }
   close() {
     this.closeCount++;
-    for (const refund of this.pendingRefunds) refund.abort();
     for (const { transport, health } of this.all) {
       health.endWatch();
       transport.close();
@@ -2103,7 +2230,6 @@ var isDeeperThan = /* @__PURE__ */ __name((levels, value) => typeof value === "o
 var withApplication = /* @__PURE__ */ __name((message, account) => ({ ...message, account: void 0, application: { name: account, uid: account } }), "withApplication");
 
 // src/attempts.js
-var BACKGROUND_MAX_MS = 6e4;
 var RENEW_MAX_MS = 6e5;
 var BODY_BYTES_MAX = 256 << 10;
 var LEASE_MIN_MS = 100;
@@ -2116,11 +2242,12 @@ var RETRY_RAW_AFTER_MS = 6e4;
 var waiters = /* @__PURE__ */ new Set();
 var NOT_KEPT = "onceward-answer-not-kept";
 var notKept = /* @__PURE__ */ __name((status) => ({ status: status >= 100 && status < 600 ? status : 500, headers: { [NOT_KEPT]: "true" } }), "notKept");
-var logOpenKey = /* @__PURE__ */ __name((error) => console.error("onceward: an idempotency key may stay open:", String(error)), "logOpenKey");
+var nameOf = /* @__PURE__ */ __name(({ account, key }) => `the idempotency key ${JSON.stringify(key)} of the account ${JSON.stringify(account)}`, "nameOf");
 var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => callOnKey("/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
 async function acquire(nodes, fields, waitMs, deadlineMs) {
   const begin2 = { ...fields, attempt_id: crypto.randomUUID() };
   const end = import_node_perf_hooks.performance.now() + waitMs;
+  const [abandon, describe2] = [abandonById(nodes, begin2), () => `the release of ${nameOf(begin2)}, which may have been taken`];
   for (let stepMs = 0, mayHaveApplied = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
@@ -2128,7 +2255,7 @@ async function acquire(nodes, fields, waitMs, deadlineMs) {
     if (call2.waitMs > 0) waiters.add(call2);
     else call2.batchRoute = BEGINS;
     const response = await nodes.request(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
-      if (mayHaveApplied || call2.mayHaveApplied) abandonById(nodes, begin2, BACKGROUND_MAX_MS).catch(logOpenKey);
+      if (mayHaveApplied || call2.mayHaveApplied) nodes.backlog.addDoubtful(abandon, describe2);
       throw error;
     });
     mayHaveApplied ||= call2.mayHaveApplied;
@@ -2138,23 +2265,14 @@ async function acquire(nodes, fields, waitMs, deadlineMs) {
       continue;
     }
     if (response.ok || !mayHaveApplied) return response;
-    await persist((ms) => abandonById(nodes, begin2, ms), deadlineMs).catch(() => {
+    await nodes.backlog.persist(abandon, describe2, deadlineMs).catch(() => {
     });
     if (response.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
     return response;
   }
 }
 __name(acquire, "acquire");
-var abandonById = /* @__PURE__ */ __name((nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.request(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs), "abandonById");
-async function persist(step, deadlineMs) {
-  try {
-    return await step(deadlineMs);
-  } catch (error) {
-    if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
-    throw error;
-  }
-}
-__name(persist, "persist");
+var abandonById = /* @__PURE__ */ __name((nodes, { account, key, attempt_id: id }) => (deadlineMs, signal) => nodes.request(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs, signal), "abandonById");
 var HeldKey = class {
   static {
     __name(this, "HeldKey");
@@ -2224,7 +2342,8 @@ var HeldKey = class {
   }
   /** Frees the key. It retires the attempt's id, so that a `begin` that is still on its way can't take the key again. */
   async abandon() {
-    await persist((deadlineMs) => this.#nodes.request(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {
+    const [nodes, call2] = [this.#nodes, this.#call("abandon", { retire: true })];
+    await nodes.backlog.persist((deadlineMs, signal) => nodes.request(call2, deadlineMs, signal), () => `the release of ${nameOf(this.names)}`, this.#deadlineMs).catch(() => {
     });
   }
   /**
@@ -2234,26 +2353,31 @@ var HeldKey = class {
    * @returns {Promise<boolean>} It is false if the node has refused the response.
    */
   complete(stored, messages) {
-    return persist((deadlineMs) => this.#tryComplete(stored, messages, deadlineMs), this.#deadlineMs);
+    const left = [...messages];
+    const describe2 = /* @__PURE__ */ __name(() => `the response of ${nameOf(this.names)}, with the status ${stored.status} and the events ${JSON.stringify(left.map(({ eventType }) => eventType))}`, "describe");
+    return this.#nodes.backlog.persist((deadlineMs, signal) => this.#tryComplete(stored, left, deadlineMs, signal), describe2, this.#deadlineMs);
   }
   /**
    * Leaves out the messages that a node's error names, and a response that the node can't store. Any other refusal is thrown.
    * @param {Stored} stored
-   * @param {Message[]} all
+   * @param {Message[]} messages Those that are left out are removed from it.
    * @param {number} deadlineMs
+   * @param {AbortSignal} signal
    * @returns {Promise<boolean>}
    */
-  async #tryComplete(stored, all, deadlineMs) {
+  async #tryComplete(stored, messages, deadlineMs, signal) {
     const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
-    for (let isKept2 = true, messages = all; ; ) {
-      const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
+    for (let isKept2 = true; ; ) {
+      const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs, signal);
       if (response.status === 200) return isKept2;
       const error = refusal(response);
       const fields = Array.isArray(response.json.errors) ? response.json.errors.map(({ field }) => String(field)) : [];
       const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
       if (named.length > 0) {
-        for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
-        messages = messages.filter((message) => !named.includes(message));
+        for (const message of named) {
+          console.error(`onceward: the event ${message.eventType} of ${nameOf(this.names)} is not published: ${error.message}; its payload: ${JSON.stringify(message.payload)}`);
+          messages.splice(messages.indexOf(message), 1);
+        }
       } else if (isKept2 && [400, 413].includes(response.status) && response.isFromNode) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         stored = notKept(stored.status);
@@ -2266,20 +2390,21 @@ var HeldKey = class {
   /**
    * @param {{ response: Stored, messages: unknown[] }} completion
    * @param {number} deadlineMs
+   * @param {AbortSignal} signal
    * @returns {Promise<NodeResponse>}
    */
-  async #sendCompletion(completion, deadlineMs) {
+  async #sendCompletion(completion, deadlineMs, signal) {
     const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
     const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && body.isWellFormed();
     if (isLongText && import_node_perf_hooks.performance.now() >= nodes.rawRefusedUntil) {
-      const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
+      const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs, signal);
       if (response.status < 400 || response.isFromNode) return response;
       nodes.rawRefusedUntil = import_node_perf_hooks.performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call2 = this.#call("complete", completion);
     const needsTrace = completion.messages.length > 0 && (hasTracing() || nodes.hasOwnFetch);
     if (call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
-    return await nodes.request(call2, deadlineMs);
+    return await nodes.request(call2, deadlineMs, signal);
   }
   /**
    * @param {string} operation
@@ -3423,30 +3548,34 @@ __name(resultOf, "resultOf");
 var periodOf = /* @__PURE__ */ __name(({ start, end }) => ({ start: new Date(start), end: new Date(end) }), "periodOf");
 
 // src/settlements.js
-var PENDING_REFUNDS_MAX = 1e3;
-async function sendSettlements(nodes, calls, deadlineMs) {
-  const send3 = /* @__PURE__ */ __name((call2) => nodes.request(call2, BACKGROUND_MAX_MS).then(expectDone).catch((error) => {
-    console.error(`onceward: ${call2.path.endsWith("refund") ? "a quota was not refunded" : "the lease of a limit was not settled"}: ${error}`);
-  }), "send");
+var describe = /* @__PURE__ */ __name(({ kind, items }) => `the ${kind} of ${items.map(({ policy, key, cost }) => `${cost} for the key ${JSON.stringify(String(key))} under the policy ${JSON.stringify(policy)}`).join(", ")}`, "describe");
+async function sendSettlements(nodes, endings, deadlineMs) {
+  const send3 = /* @__PURE__ */ __name((ending) => {
+    const step = /* @__PURE__ */ __name(async (ms, signal) => {
+      const response = await nodes.request(ending.call, ms, signal);
+      if (response.status !== 200) logUnstored(describe(ending), refusal(response));
+    }, "step");
+    return nodes.backlog.persist(step, () => describe(ending), Math.max(deadlineMs, TRY_MAX_MS)).catch(() => {
+    });
+  }, "send");
   const waiting = new AbortController();
-  await Promise.race([Promise.all(calls.map(send3)), sleep(deadlineMs, waiting.signal)]);
+  await Promise.race([Promise.all(endings.map(send3)), sleep(deadlineMs, waiting.signal)]);
   waiting.abort();
 }
 __name(sendSettlements, "sendSettlements");
-async function sendPendingRefund(nodes, call2, closeCount) {
-  if (nodes.pendingRefunds.size >= PENDING_REFUNDS_MAX) return;
-  const refund = new AbortController();
-  nodes.pendingRefunds.add(refund);
-  try {
-    const first = nodes.request(call2, BACKGROUND_MAX_MS, refund.signal);
-    if (closeCount < nodes.closeCount) refund.abort();
-    if ((await first).status !== 404) return;
-    await sleep(TRY_MAX_MS, refund.signal);
-    await nodes.request(call2, BACKGROUND_MAX_MS, refund.signal);
-  } catch {
-  } finally {
-    nodes.pendingRefunds.delete(refund);
+function sendPendingRefund(nodes, ending, closeCount) {
+  const what = /* @__PURE__ */ __name(() => `${describe(ending)}, whose check may have arrived`, "what");
+  if (closeCount < nodes.closeCount) {
+    const once4 = new AbortController();
+    nodes.request(ending.call, TRY_MAX_MS, once4.signal).catch(() => logUnstored(what(), "the client is closed"));
+    return once4.abort();
   }
+  const add = /* @__PURE__ */ __name((againAt) => nodes.backlog.addDoubtful(async (deadlineMs, signal) => {
+    if (againAt !== void 0) await sleep(Math.max(againAt - import_node_perf_hooks.performance.now(), 0), signal);
+    const { status } = await nodes.request(ending.call, deadlineMs, signal);
+    if (status === 404 && againAt === void 0 && !signal.aborted) add(import_node_perf_hooks.performance.now() + TRY_MAX_MS);
+  }, what), "add");
+  add();
 }
 __name(sendPendingRefund, "sendPendingRefund");
 function expectDone(response) {
@@ -3470,11 +3599,15 @@ function refundOf(nodes, limits, { call: call2, outcome, closeCount }) {
     else if ((result?.degraded || call2.mayHaveApplied && !isAdmitted) && nodes.policies.mayBeQuota(limits[at].policy)) unconfirmed.push(limits[at]);
   }
   if (charged.length + unconfirmed.length === 0) return void 0;
-  const callOf = /* @__PURE__ */ __name(({ policy, key, cost }) => new Call("POST", "/v1/limits/refund", { policy, key: asName(key), cost, request_id: call2.checkId }, `${policy}
-${key}`), "callOf");
+  const endingOf = /* @__PURE__ */ __name(({ policy, key, cost }) => ({
+    call: new Call("POST", "/v1/limits/refund", { policy, key: asName(key), cost, request_id: call2.checkId }, `${policy}
+${key}`),
+    kind: "refund",
+    items: [{ policy, key, cost }]
+  }), "endingOf");
   return async (deadlineMs) => {
-    for (const item of itemsOf(unconfirmed)) void sendPendingRefund(nodes, callOf(item), closeCount);
-    if (charged.length > 0) await sendSettlements(nodes, itemsOf(charged).map(callOf), deadlineMs);
+    for (const item of itemsOf(unconfirmed)) sendPendingRefund(nodes, endingOf(item), closeCount);
+    if (charged.length > 0) await sendSettlements(nodes, itemsOf(charged).map(endingOf), deadlineMs);
   };
 }
 __name(refundOf, "refundOf");
@@ -3512,6 +3645,9 @@ var RealCost = class {
     if (this.#isSettled) console.warn(`onceward: a cost of ${cost} comes too late: its reservation is settled`);
     this.#amounts.set(policy, cost);
     for (const listener of this.listeners) listener();
+  }
+  get isAnySet() {
+    return this.#amounts.size > 0;
   }
   /** @type {(policy: string) => number | undefined} The cost that is set. */
   of(policy) {
@@ -3584,8 +3720,9 @@ var Lease = class {
     const [held, unconfirmed] = [this.#held, this.#unconfirmed].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf4(item) })));
     [this.#held, this.#unconfirmed] = [this.#held.filter(stays), this.#unconfirmed.filter(stays)];
     if (this.#held.length === 0) clearInterval(this.#renewal);
-    if (unconfirmed.length > 0) void sendPendingRefund(this.#nodes, leaseCall(unconfirmed, this.#requestId), this.#closeCount);
-    if (held.length > 0) await sendSettlements(this.#nodes, [leaseCall(held, this.#requestId)], deadlineMs);
+    const endingOf = /* @__PURE__ */ __name((items) => ({ call: leaseCall(items, this.#requestId), kind: "settlement", items }), "endingOf");
+    if (unconfirmed.length > 0) sendPendingRefund(this.#nodes, endingOf(unconfirmed), this.#closeCount);
+    if (held.length > 0) await sendSettlements(this.#nodes, [endingOf(held)], deadlineMs);
   }
   /**
    * Renews the lease three times in its length. It goes on after a refusal, because each item is renewed by itself.
@@ -3625,10 +3762,15 @@ async function reserve(nodes, limits, work, leaseMs) {
   const decision2 = decisionOf(response);
   if (decision2 === void 0) throw refusal(response);
   if (!decision2.allowed) throw new RateLimited({ ...response.json, status: response.status }, decision2);
+  let hasFailed = false;
   try {
     return await work({ decision: decision2, cost });
+  } catch (error) {
+    hasFailed = true;
+    throw error;
   } finally {
-    await lease.settle((estimate) => cost.settle(estimate.policy) ?? estimate.cost, nodes.deadlineMs);
+    const refund = hasFailed && !cost.isAnySet ? refundOf(nodes, copies, { call: lease.call, outcome: response, closeCount }) : void 0;
+    await Promise.all([lease.settle((estimate) => cost.settle(estimate.policy) ?? (hasFailed ? 0 : estimate.cost), nodes.deadlineMs), refund?.(nodes.deadlineMs)]);
   }
 }
 __name(reserve, "reserve");
@@ -3662,6 +3804,9 @@ var HANDLER_PAUSE_MAX_MS = 3e3;
 var costs = shared("costs", /* @__PURE__ */ new WeakMap());
 var waived = shared("waived", /* @__PURE__ */ new WeakSet());
 var refunds = shared("refunds", /* @__PURE__ */ new WeakMap());
+var statuses = shared("statuses", /* @__PURE__ */ new WeakMap());
+var noteStatus = /* @__PURE__ */ __name((request, status) => void statuses.set(originOf(request), status), "noteStatus");
+var isFailure = /* @__PURE__ */ __name((status = 0) => status === 401 || status === 429 || status >= 500, "isFailure");
 function costOf(request) {
   const cost = costs.get(originOf(request));
   if (cost === void 0) throw new Error("onceward: this request has passed no rateLimit with the option reserve");
@@ -3692,8 +3837,8 @@ var Admission = class {
   reset;
   /** @type {(() => void) | undefined} It gives back what the fallback has taken. Only a request in an outage has it. */
   giveBack;
-  /** Whether `waive` would refund a quota. */
-  isRefundable = false;
+  /** @type {(() => Promise<void>) | undefined} */
+  #refund;
   #request;
   #options;
   #policies;
@@ -3719,10 +3864,15 @@ var Admission = class {
   get isOpen() {
     return this.lease !== void 0 || this.reset !== void 0;
   }
-  /** @param {Refund} refund It runs if the request is waived. */
+  /** Whether a waiver or a failure would refund a quota. */
+  get isRefundable() {
+    return this.#refund !== void 0;
+  }
+  /** @param {Refund} refund It runs once if the request is waived or fails. */
   onWaiver(refund) {
-    this.isRefundable = true;
-    refunds.set(this.#request, [...refunds.get(this.#request) ?? [], () => refund(this.#options.timeoutMs)]);
+    let sent;
+    this.#refund = () => sent ??= refund(this.#options.timeoutMs);
+    refunds.set(this.#request, [...refunds.get(this.#request) ?? [], this.#refund]);
   }
   /**
    * Notes that the client has left. The slots are freed at once, but the estimates wait for `end`, or for a timeout.
@@ -3754,7 +3904,7 @@ var Admission = class {
     look();
   }
   /**
-   * Settles the lease, or resets the key. Only the first call has an effect.
+   * Settles the lease, refunds the quotas of a failure, or resets the key. Only the first call has an effect.
    * @param {number | undefined} sent The status of the response.
    * @returns {Promise<void>}
    */
@@ -3762,10 +3912,10 @@ var Admission = class {
     if (this.#hasEnded) return;
     this.#hasEnded = true;
     clearTimeout2(this.#hangUp?.timer);
-    const status = this.#hangUp ? this.#hangUp.status : sent;
+    const status = this.#hangUp ? this.#hangUp.status : sent && (statuses.get(this.#request) ?? sent);
     if (status !== void 0 && this.#options.counts?.includes(status) === false) this.giveBack?.();
     await (status !== void 0 && this.#options.resets?.includes(status) && this.reset?.());
-    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs);
+    await Promise.all([this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs), isFailure(status) && this.#refund?.()]);
   }
   /**
    * @param {Item} estimate
@@ -3922,6 +4072,7 @@ var RunningAttempt = class {
   }
   /** @type {HeldKey | undefined} */
   #held;
+  #request;
   #options;
   #route;
   #stopRenewing;
@@ -3956,6 +4107,7 @@ var RunningAttempt = class {
     this.key = names.key;
     this.token = names.token;
     Object.defineProperty(this, "transaction", { enumerable: true, get: /* @__PURE__ */ __name(() => this.#requestTransaction(), "get") });
+    this.#request = request;
     this.#options = options;
     this.#route = route;
     this.#stopRenewing = this.#held?.renew(options.leaseMs, RENEW_MAX_MS);
@@ -4023,6 +4175,7 @@ var RunningAttempt = class {
     } catch (error) {
       if (isFenced(error)) return IN_PROGRESS;
       console.warn(`onceward: the response of the idempotency key ${JSON.stringify(this.key)} is not stored yet: ${error}`);
+      noteStatus(this.#request, status);
       return NOT_STORED;
     } finally {
       this.#stopRenewing?.();
@@ -4247,13 +4400,13 @@ function checkScope(scope) {
 }
 __name(checkScope, "checkScope");
 var isStatusList = /* @__PURE__ */ __name((value) => Array.isArray(value) && value.every((status) => Number.isInteger(status) && status >= 100 && status < 600), "isStatusList");
-function nameOf(value, option) {
+function nameOf2(value, option) {
   if (value === void 0 || value === null || value === false || value === "") return void 0;
   if (typeof value === "string" || typeof value === "bigint" || Number.isInteger(value)) return String(value);
   const given = ["number", "boolean"].includes(typeof value) ? value : `a value of type ${typeof value}`;
   throw new TypeError(`${option} must return a string or an integer, or else undefined, null or false, not ${given}`);
 }
-__name(nameOf, "nameOf");
+__name(nameOf2, "nameOf");
 
 // src/middleware/idempotency.js
 var SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
@@ -4374,7 +4527,7 @@ var KeyHandler = class {
   async #checkAgainst(outer, request, incoming) {
     const [own, other] = [this.#options, outer.options].map(comparable);
     const differences = Object.keys(own).filter((name) => own[name] !== other[name]);
-    if (nameOf(await this.#options.account(request), "account") !== outer.account) differences.unshift("account");
+    if (nameOf2(await this.#options.account(request), "account") !== outer.account) differences.unshift("account");
     if (differences.length === 0) return;
     throw new Error(`onceward: ${routeOf(incoming)} has two layers of idempotency that differ in ${differences.join(", ")}: give the outer layer a when that leaves this route out`);
   }
@@ -4412,7 +4565,7 @@ var KeyHandler = class {
    * @returns {Promise<RunningAttempt | Reply>}
    */
   async #transact(request, incoming) {
-    const account = nameOf(await this.#options.account(request), "account");
+    const account = nameOf2(await this.#options.account(request), "account");
     const work = new Work({ nodes: this.#nodes, database: (
       /** @type {Source} */
       this.#options.database
@@ -4438,7 +4591,7 @@ var KeyHandler = class {
     const key = textOf(fromLatin1(given));
     if (key === void 0) return invalid("Idempotency-Key must be UTF-8");
     if (header("accept")?.startsWith("text/event-stream")) return invalid("an Idempotency-Key can't be used with event streams");
-    const account = nameOf(await accountOf(request), "account");
+    const account = nameOf2(await accountOf(request), "account");
     return account === void 0 ? problem(401, "unauthorized", "the request doesn't say who calls") : { account, key };
   }
   /**
@@ -4492,7 +4645,10 @@ __name(setLimitHeaders, "setLimitHeaders");
 
 // src/middleware/node-admission.js
 function watch(request, response, admission) {
-  if (!admission.isOpen) return true;
+  if (!admission.isOpen) {
+    if (admission.isRefundable) delayLastBytes(response, admission, () => isFailure(response.statusCode) && (!isClosed(response) || attemptOf(request) !== void 0));
+    return true;
+  }
   const hasLeft = isClosed(response);
   if (hasLeft && !pendingAttempts.has(request)) {
     void waive(request);
@@ -4523,7 +4679,7 @@ function watchBreak(response) {
   return () => isDestroyed || Boolean(isSocketTelling && socket?.destroyed && !socket.readableEnded && !socket.errored);
 }
 __name(watchBreak, "watchBreak");
-function delayLastBytes(response, admission) {
+function delayLastBytes(response, admission, isRefunded) {
   const original = { write: response.write, end: response.end };
   let waiting;
   let isSettled = false;
@@ -4547,7 +4703,7 @@ function delayLastBytes(response, admission) {
         args[1]
       ) : void 0);
       const length = lengthOf(response.req?.method, response.statusCode, response.getHeader("content-length"));
-      if (!waiting && written < length) return original.write.apply(response, args);
+      if (!waiting && !isRefunded && written < length) return original.write.apply(response, args);
       delay(() => original.write.apply(response, args));
       return true;
     },
@@ -4558,7 +4714,10 @@ function delayLastBytes(response, admission) {
     }
   };
   for (const name of Object.keys(watched2)) {
-    Reflect.set(response, name, (...args) => (isSettled ? original : watched2)[name].apply(response, args));
+    Reflect.set(response, name, (...args) => {
+      isSettled ||= !waiting && isRefunded?.() === false;
+      return (isSettled ? original : watched2)[name].apply(response, args);
+    });
   }
   return () => written;
 }
@@ -5211,7 +5370,7 @@ var Limiter = class {
     if (when && !await when(request)) return [];
     const cost = typeof costOf4 === "function" ? await costOf4(request) : costOf4;
     const limits = [];
-    const add = /* @__PURE__ */ __name((policy, cost2, reserve3) => void limits.push({ policy, key: "", cost: cost2, plan: void 0, reserve: reserve3 }), "add");
+    const add = /* @__PURE__ */ __name((policy, cost2, reserve3) => void limits.push({ policy, key: "", cost: cost2 > COST_MAX ? COST_MAX : cost2, plan: void 0, reserve: reserve3 }), "add");
     if (cost !== 0) for (const policy of policies) add(policy, cost, counts !== void 0);
     for (const policy of slots) add(policy, 1, true);
     for (const policy of reserves) {
@@ -5221,7 +5380,7 @@ var Limiter = class {
       add(policy, estimate === 0 ? 1 : estimate, true);
     }
     if (limits.length === 0) return limits;
-    const chosen = nameOf(await keyOf2?.(request), "key");
+    const chosen = nameOf2(await keyOf2?.(request), "key");
     const { proxies } = this.#nodes;
     const own = chosen ?? (connection.reportsAddress || proxies !== void 0 ? clientKey(connection, proxies) : "unknown");
     const scoped = scope ? `${scope}:${own}` : own;
@@ -5229,7 +5388,7 @@ var Limiter = class {
     if (this.#options.resets) {
       admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key, admission)));
     }
-    const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
+    const plan = nameOf2(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
       limit.key = key;
       if (plan !== void 0 && !isRate(limit.policy)) limit.plan = plan;
@@ -5378,7 +5537,7 @@ __name(refuseProxy, "refuseProxy");
 
 // src/middleware/fetch-admission.js
 async function watch2(request, admission, handle) {
-  const response = await (admission.isOpen ? settling(request, admission, handle) : admission.isRefundable ? handling(request, handle) : handle());
+  const response = await (admission.isOpen ? settling(request, admission, handle) : admission.isRefundable ? refunding(request, admission, handle) : handle());
   if (admission.headers["ratelimit-remaining"] === void 0 || response.status < 200) return response;
   const copy = new Response(response.body, response);
   const { headers } = copy;
@@ -5390,9 +5549,22 @@ async function watch2(request, admission, handle) {
   return copy;
 }
 __name(watch2, "watch");
+var statusUnlessLeft = /* @__PURE__ */ __name((request, signal = request.signal) => (status) => signal?.aborted && attemptOf(request) === void 0 ? void 0 : status, "statusUnlessLeft");
+var statusOfThrown = /* @__PURE__ */ __name((error) => error instanceof Response ? error.status : 500, "statusOfThrown");
+async function refunding(request, admission, handle) {
+  const unlessLeft = statusUnlessLeft(request);
+  try {
+    const response = await handling(request, handle);
+    await admission.end(unlessLeft(response.status));
+    return response;
+  } catch (error) {
+    await admission.end(unlessLeft(statusOfThrown(error)));
+    throw error;
+  }
+}
+__name(refunding, "refunding");
 async function settling(request, admission, handle) {
-  const { signal } = request;
-  const unlessLeft = /* @__PURE__ */ __name((status) => signal.aborted && attemptOf(request) === void 0 ? void 0 : status, "unlessLeft");
+  const [{ signal }, unlessLeft] = [request, statusUnlessLeft(request)];
   try {
     const response = await handling(request, handle);
     refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => void waive(request));
@@ -5404,7 +5576,7 @@ async function settling(request, admission, handle) {
     }
     return new Response(watched(response.body.getReader(), { status, length, isStream: isStream(response) }, signal, admission), response);
   } catch (error) {
-    await admission.end(unlessLeft(error instanceof Response ? error.status : 500));
+    await admission.end(unlessLeft(statusOfThrown(error)));
     throw error;
   }
 }
@@ -5958,11 +6130,12 @@ var Onceward = class {
     if (options.database !== void 0) keepSwept({ nodes: this.#nodes, database: checkDatabase(options.database) });
   }
   async close() {
-    const sending = stopSweeping(this.#nodes);
+    const [sending, end] = [stopSweeping(this.#nodes), import_node_perf_hooks.performance.now() + this.#nodes.deadlineMs];
     if (sending.length > 0) {
       const deadline = new Promise((resolve) => setTimeout(resolve, this.#nodes.deadlineMs).unref());
       await Promise.race([Promise.all(sending), deadline]);
     }
+    if (!this.#nodes.backlog.isEmpty) await this.#nodes.backlog.finish(end);
     this.#nodes.close();
   }
   clientAddress(request) {
@@ -6048,7 +6221,7 @@ var problem2 = /* @__PURE__ */ __name((status, code, detail) => [status, { statu
 var isSame = /* @__PURE__ */ __name((one, other) => JSON.stringify(one) === JSON.stringify(other), "isSame");
 
 // src/fake/keys.js
-var nameOf2 = /* @__PURE__ */ __name(({ account, key }) => JSON.stringify([account, String(key).replace(/^"(.*)"$/, "$1")]), "nameOf");
+var nameOf3 = /* @__PURE__ */ __name(({ account, key }) => JSON.stringify([account, String(key).replace(/^"(.*)"$/, "$1")]), "nameOf");
 var Keys = class {
   static {
     __name(this, "Keys");
@@ -6061,7 +6234,7 @@ var Keys = class {
   #retired = /* @__PURE__ */ new Set();
   /** @type {(body: Json) => Reply} */
   begin(body) {
-    const name = nameOf2(body);
+    const name = nameOf3(body);
     const known2 = this.#records.get(name);
     const isRunning = known2 !== void 0 && import_node_perf_hooks.performance.now() < known2.endsAt;
     if (known2 && (isRunning || !known2.completion)) {
@@ -6081,8 +6254,8 @@ var Keys = class {
   /** @type {(call: string, body: Json, publish: (message: Json) => unknown) => Reply} */
   end(call2, body, publish) {
     if (call2 === "abandon" && body.attempt_id !== void 0) return this.#abandonById(body);
-    const known2 = this.#records.get(nameOf2(body));
-    if (!known2 || body.token !== this.#tokens.get(nameOf2(body))) return problem2(409, "fenced", "this token doesn't hold the key");
+    const known2 = this.#records.get(nameOf3(body));
+    if (!known2 || body.token !== this.#tokens.get(nameOf3(body))) return problem2(409, "fenced", "this token doesn't hold the key");
     if (known2.completion && !isSame(known2.completion, body)) return problem2(409, "already_completed", "the key has another response");
     if (call2 === "extend") known2.endsAt = import_node_perf_hooks.performance.now() + (body.lease_ms ?? 3e4);
     else if (call2 === "abandon") this.delete(body);
@@ -6097,15 +6270,15 @@ var Keys = class {
    * @returns {Reply}
    */
   #abandonById(body) {
-    const known2 = this.#records.get(nameOf2(body));
+    const known2 = this.#records.get(nameOf3(body));
     if (known2?.completion && import_node_perf_hooks.performance.now() < known2.endsAt) return problem2(409, "already_completed", "the key has a response");
     if (known2?.begin.attempt_id === body.attempt_id) this.delete(body);
-    this.#retired.add(nameOf2(body) + body.attempt_id);
+    this.#retired.add(nameOf3(body) + body.attempt_id);
     return [200, { state: "abandoned" }];
   }
   /** @type {(names: Json) => Reply} */
   delete(names) {
-    this.#records.delete(nameOf2(names));
+    this.#records.delete(nameOf3(names));
     return [204, {}];
   }
 };
@@ -6113,8 +6286,8 @@ var Keys = class {
 // src/fake/limits.js
 var PERIOD = { start: "2000-01-01T00:00:00.000Z", end: "3000-01-01T00:00:00.000Z" };
 var MISMATCH = problem2(422, "fingerprint_mismatch", "this request_id was used with other costs");
-var ENDED = problem2(409, "conflict", "the lease of this request_id has ended");
-var nameOf3 = /* @__PURE__ */ __name((id, isLeased) => JSON.stringify([id, isLeased]), "nameOf");
+var ENDED2 = problem2(409, "conflict", "the lease of this request_id has ended");
+var nameOf4 = /* @__PURE__ */ __name((id, isLeased) => JSON.stringify([id, isLeased]), "nameOf");
 var banned = /* @__PURE__ */ __name((banMs) => ({ allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs }), "banned");
 var Limits = class {
   static {
@@ -6164,11 +6337,11 @@ var Limits = class {
     const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
     const total = /* @__PURE__ */ __name(({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0), "total");
     const unlessRefunded = /* @__PURE__ */ __name((admitted) => admitted?.isLeased || admitted?.ended === void 0 ? admitted : void 0, "unlessRefunded");
-    const known2 = new Map(items.map(({ bucket, isLeased }) => [bucket.name, unlessRefunded(this.#stateOf(bucket).admitted.get(nameOf3(id, isLeased)))]));
+    const known2 = new Map(items.map(({ bucket, isLeased }) => [bucket.name, unlessRefunded(this.#stateOf(bucket).admitted.get(nameOf4(id, isLeased)))]));
     for (const { bucket } of items) {
       const found = known2.get(bucket.name);
       if (found && found.cost !== total(bucket)) return MISMATCH;
-      if (found?.isLeased && found.ended !== void 0) return ENDED;
+      if (found?.isLeased && found.ended !== void 0) return ENDED2;
     }
     const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known2.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
     const [status, outcome] = decide2();
@@ -6178,7 +6351,7 @@ var Limits = class {
       if (known2.get(bucket.name)) continue;
       const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
       if (!isLeased && !bucket.exempt) state.spent += admitted.cost;
-      if (typeof id === "string") state.admitted.set(nameOf3(id, isLeased), admitted);
+      if (typeof id === "string") state.admitted.set(nameOf4(id, isLeased), admitted);
       admitted.result = this.#result(bucket, hasLease);
       known2.set(bucket.name, admitted);
     }
@@ -6191,8 +6364,10 @@ var Limits = class {
     state.banMs = bucket.banMs;
     return { ...result, ...banned(state.banMs) };
   }
-  /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. */
+  /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. Without `overrides`, blocked keys stay blocked. */
   put(policy, spec) {
+    const blocks = Object.entries(this.#policies.specs.get(policy)?.overrides ?? {}).filter(([, own]) => own === "deny");
+    if (blocks.length > 0) spec.overrides ??= Object.fromEntries(blocks);
     const names = [...this.#states.keys()].filter((name) => name.startsWith(`${policy}
 `));
     const before = names.map((name) => this.#policies.bucket({ policy, key: name.slice(policy.length + 1) }));
@@ -6207,10 +6382,10 @@ var Limits = class {
     let refusal2;
     const results = [...checks].map((item) => {
       const bucket = this.#policies.bucket(item);
-      const known2 = this.#stateOf(bucket).admitted.get(nameOf3(id, true));
+      const known2 = this.#stateOf(bucket).admitted.get(nameOf4(id, true));
       const cost = bucket.algorithm === "concurrency" || bucket.exempt ? 0 : Math.max(item.cost ?? known2?.cost, 0);
       if (!known2) refusal2 = problem2(404, "not_found", "this request_id has no lease");
-      else if (known2.ended !== void 0) refusal2 = !settles ? ENDED : known2.ended === cost ? refusal2 : MISMATCH;
+      else if (known2.ended !== void 0) refusal2 = !settles ? ENDED2 : known2.ended === cost ? refusal2 : MISMATCH;
       else if (settles) this.#stateOf(bucket).spent += known2.ended = cost;
       return this.#result(bucket, false);
     });
@@ -6219,7 +6394,7 @@ var Limits = class {
   /** @type {(bucket: Bucket, body: Json) => Reply} */
   refund(bucket, { request_id: id, cost = 1 }) {
     const state = this.#stateOf(bucket);
-    const known2 = state.admitted.get(nameOf3(id, false)) ?? (bucket.isShadow ? { cost: 0, ended: 0 } : void 0);
+    const known2 = state.admitted.get(nameOf4(id, false)) ?? (bucket.isShadow ? { cost: 0, ended: 0 } : void 0);
     if (!known2) return problem2(404, "not_found", "no check with this request_id was admitted");
     if (known2.ended === void 0) state.spent -= known2.ended = Math.min(cost, known2.cost, state.spent);
     const { limit, remaining } = this.usage(bucket);
@@ -6257,7 +6432,7 @@ var Limits = class {
     if (banMs) return { ...result, ...banned(banMs), denied_by: "usage" };
     if (bucket.limit !== void 0 && cost <= remaining) return result;
     const refused2 = { ...result, allowed: false, reason: bucket.limit === void 0 ? "no_plan" : kind, retry_after_ms: null };
-    if (bucket.limit === void 0 || cost > limit && limit > 0 && !bucket.isRefused) return refused2;
+    if (bucket.limit === void 0 || cost > limit && limit > 0) return refused2;
     return { ...refused2, retry_after_ms: 1e3, denied_by: more && (cost <= limit - used ? "reservations" : "usage") };
   }
 };
@@ -6289,11 +6464,10 @@ ${key}`, item.rate ? item : this.specs.get(policy) ?? {}];
     const options = own ?? (plan ? spec.plans[plan] : spec);
     const limit = options.burst ?? options.limit ?? rateOf(options.rate)?.tokens ?? ([options, options.default].includes("deny") ? void 0 : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one);
-    const isRefused2 = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
     const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
     const choice = spec.on_unavailable ?? (["calendar", "concurrency"].includes(algorithm) ? "deny" : "local");
     const onUnavailable = isShadow || choice === "local" ? void 0 : choice;
-    return { isRefused: isRefused2, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, onUnavailable };
+    return { name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, onUnavailable };
   }
   /** @type {(policy: string, changes: Json[]) => Reply} */
   assign(policy, changes) {
@@ -6336,7 +6510,6 @@ var ofCheck = /* @__PURE__ */ __name((policies, { checks: [...items], lease_ms: 
   [isWithin(lengthOf2(retryId ?? "-"), 1, 64), "a retry_id has 1 to 64 bytes"],
   [!(id && retryId), "a check has a request_id or a retry_id, not both"],
   [isWithin(leaseMs, 100, 864e5), "a lease is 100 ms to a day"],
-  [[...items].every((item) => !policies.bucket(item).isRefused), "a cost is at most the limit"],
   [!leaseMs || id, "a lease needs a request_id"],
   [leaseMs || mode === "peek" || [...items].every((item) => policies.bucket(item).algorithm !== "concurrency"), "slots need a lease"]
 ], "ofCheck");

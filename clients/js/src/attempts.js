@@ -12,6 +12,7 @@ import { sleep } from "./retries.js";
 import { hasTracing } from "./transport/tracing.js";
 
 /** @import { NodeResponse } from "./response.js" */
+/** @import { Step } from "./backlog.js" */
 /** @import { Message } from "./messages.js" */
 /** @import { Call, Nodes } from "./nodes.js" */
 
@@ -22,8 +23,6 @@ import { hasTracing } from "./transport/tracing.js";
 
 /** @typedef {{ account: string, key: string, [field: string]: unknown }} Begin */
 
-/** How long a step is retried in the background. By then, a shard that can have a leader has one. */
-export const BACKGROUND_MAX_MS = 60_000;
 /** How long the lease of a handler is renewed. After that, the key of one that hangs follows `onLeaseExpiry`. */
 export const RENEW_MAX_MS = 600_000;
 /** The largest body that a cluster keeps. */
@@ -49,8 +48,8 @@ export const NOT_KEPT = "onceward-answer-not-kept";
 /** @type {(status: number) => Stored} The stored response of work whose result can't be kept. */
 export const notKept = (status) => ({ status: status >= 100 && status < 600 ? status : 500, headers: { [NOT_KEPT]: "true" } });
 
-/** @type {(error: unknown) => void} */
-const logOpenKey = (error) => console.error("onceward: an idempotency key may stay open:", String(error));
+/** @type {(names: { account: string, key: string }) => string} */
+const nameOf = ({ account, key }) => `the idempotency key ${JSON.stringify(key)} of the account ${JSON.stringify(account)}`;
 
 /** @type {(begin: Begin, waitMs: number) => Call} */
 const beginCall = (begin, waitMs) => callOnKey("/v1/idempotency/begin", { ...begin, wait_ms: waitMs }, begin.account, waitMs);
@@ -66,6 +65,7 @@ const beginCall = (begin, waitMs) => callOnKey("/v1/idempotency/begin", { ...beg
 export async function acquire(nodes, fields, waitMs, deadlineMs) {
   const begin = { ...fields, attempt_id: crypto.randomUUID() };
   const end = performance.now() + waitMs;
+  const [abandon, describe] = [abandonById(nodes, begin), () => `the release of ${nameOf(begin)}, which may have been taken`];
   for (let stepMs = 0, mayHaveApplied = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
@@ -73,7 +73,7 @@ export async function acquire(nodes, fields, waitMs, deadlineMs) {
     if (call.waitMs > 0) waiters.add(call);
     else call.batchRoute = BEGINS;
     const response = await nodes.request(call, deadlineMs).finally(() => waiters.delete(call)).catch((error) => {
-      if (mayHaveApplied || call.mayHaveApplied) abandonById(nodes, begin, BACKGROUND_MAX_MS).catch(logOpenKey);
+      if (mayHaveApplied || call.mayHaveApplied) nodes.backlog.addDoubtful(abandon, describe);
       throw error;
     });
     mayHaveApplied ||= call.mayHaveApplied;
@@ -83,31 +83,16 @@ export async function acquire(nodes, fields, waitMs, deadlineMs) {
       continue;
     }
     if (response.ok || !mayHaveApplied) return response;
-    await persist((ms) => abandonById(nodes, begin, ms), deadlineMs).catch(() => {});
+    await nodes.backlog.persist(abandon, describe, deadlineMs).catch(() => {});
     // The key may have been indeterminate because of this attempt alone. Then a retry finds it free.
     if (response.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
     return response;
   }
 }
 
-/** @type {(nodes: Nodes, begin: Begin, deadlineMs: number) => Promise<NodeResponse>} Frees the key if this attempt has it, and keeps a late `begin` from taking it. */
-const abandonById = (nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.request(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs);
-
-/**
- * Runs a step. If no node confirms it in time, this throws, and the step goes on in the background.
- * @template T
- * @param {(deadlineMs: number) => Promise<T>} step
- * @param {number} deadlineMs
- * @returns {Promise<T>}
- */
-async function persist(step, deadlineMs) {
-  try {
-    return await step(deadlineMs);
-  } catch (error) {
-    if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
-    throw error;
-  }
-}
+/** @type {(nodes: Nodes, begin: Begin) => Step<NodeResponse>} Frees the key if this attempt has it, and keeps a late `begin` from taking it. */
+const abandonById = (nodes, { account, key, attempt_id: id }) => (deadlineMs, signal) =>
+  nodes.request(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs, signal);
 
 /** A key that an attempt holds. */
 export class HeldKey {
@@ -182,7 +167,8 @@ export class HeldKey {
   /** Frees the key. It retires the attempt's id, so that a `begin` that is still on its way can't take the key again. */
   async abandon() {
     // A key that isn't freed follows `on_lease_expiry`, which is safe.
-    await persist((deadlineMs) => this.#nodes.request(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {});
+    const [nodes, call] = [this.#nodes, this.#call("abandon", { retire: true })];
+    await nodes.backlog.persist((deadlineMs, signal) => nodes.request(call, deadlineMs, signal), () => `the release of ${nameOf(this.names)}`, this.#deadlineMs).catch(() => {});
   }
 
   /**
@@ -192,27 +178,32 @@ export class HeldKey {
    * @returns {Promise<boolean>} It is false if the node has refused the response.
    */
   complete(stored, messages) {
-    return persist((deadlineMs) => this.#tryComplete(stored, messages, deadlineMs), this.#deadlineMs);
+    const left = [...messages];
+    const describe = () => `the response of ${nameOf(this.names)}, with the status ${stored.status} and the events ${JSON.stringify(left.map(({ eventType }) => eventType))}`;
+    return this.#nodes.backlog.persist((deadlineMs, signal) => this.#tryComplete(stored, left, deadlineMs, signal), describe, this.#deadlineMs);
   }
 
   /**
    * Leaves out the messages that a node's error names, and a response that the node can't store. Any other refusal is thrown.
    * @param {Stored} stored
-   * @param {Message[]} all
+   * @param {Message[]} messages Those that are left out are removed from it.
    * @param {number} deadlineMs
+   * @param {AbortSignal} signal
    * @returns {Promise<boolean>}
    */
-  async #tryComplete(stored, all, deadlineMs) {
+  async #tryComplete(stored, messages, deadlineMs, signal) {
     const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
-    for (let isKept = true, messages = all; ; ) {
-      const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
+    for (let isKept = true; ; ) {
+      const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs, signal);
       if (response.status === 200) return isKept;
       const error = refusal(response);
       const fields = Array.isArray(response.json.errors) ? response.json.errors.map(({ field }) => String(field)) : [];
       const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
       if (named.length > 0) {
-        for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
-        messages = messages.filter((message) => !named.includes(message));
+        for (const message of named) {
+          console.error(`onceward: the event ${message.eventType} of ${nameOf(this.names)} is not published: ${error.message}; its payload: ${JSON.stringify(message.payload)}`);
+          messages.splice(messages.indexOf(message), 1);
+        }
       } else if (isKept && [400, 413].includes(response.status) && response.isFromNode) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         stored = notKept(stored.status);
@@ -226,14 +217,15 @@ export class HeldKey {
   /**
    * @param {{ response: Stored, messages: unknown[] }} completion
    * @param {number} deadlineMs
+   * @param {AbortSignal} signal
    * @returns {Promise<NodeResponse>}
    */
-  async #sendCompletion(completion, deadlineMs) {
+  async #sendCompletion(completion, deadlineMs, signal) {
     const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
     // A raw body would replace a lone surrogate. In JSON, the node sees it and refuses it.
     const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && body.isWellFormed();
     if (isLongText && performance.now() >= nodes.rawRefusedUntil) {
-      const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
+      const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs, signal);
       if (response.status < 400 || response.isFromNode) return response;
       nodes.rawRefusedUntil = performance.now() + RETRY_RAW_AFTER_MS;
     }
@@ -241,7 +233,7 @@ export class HeldKey {
     // The deliveries of its messages belong to the trace of the call, and a batch has only one.
     const needsTrace = completion.messages.length > 0 && (hasTracing() || nodes.hasOwnFetch);
     if (call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
-    return await nodes.request(call, deadlineMs);
+    return await nodes.request(call, deadlineMs, signal);
   }
 
   /**

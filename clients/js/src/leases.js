@@ -34,6 +34,10 @@ export class RealCost {
     for (const listener of this.listeners) listener();
   }
 
+  get isAnySet() {
+    return this.#amounts.size > 0;
+  }
+
   /** @type {(policy: string) => number | undefined} The cost that is set. */
   of(policy) {
     return this.#amounts.get(policy) ?? this.#amounts.get(undefined);
@@ -111,8 +115,10 @@ export class Lease {
     const [held, unconfirmed] = [this.#held, this.#unconfirmed].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf(item) })));
     [this.#held, this.#unconfirmed] = [this.#held.filter(stays), this.#unconfirmed.filter(stays)];
     if (this.#held.length === 0) clearInterval(this.#renewal);
-    if (unconfirmed.length > 0) void sendPendingRefund(this.#nodes, leaseCall(unconfirmed, this.#requestId), this.#closeCount);
-    if (held.length > 0) await sendSettlements(this.#nodes, [leaseCall(held, this.#requestId)], deadlineMs);
+    /** @type {(items: Item[]) => import("./settlements.js").Ending} */
+    const endingOf = (items) => ({ call: leaseCall(items, this.#requestId), kind: "settlement", items });
+    if (unconfirmed.length > 0) sendPendingRefund(this.#nodes, endingOf(unconfirmed), this.#closeCount);
+    if (held.length > 0) await sendSettlements(this.#nodes, [endingOf(held)], deadlineMs);
   }
 
   /**
@@ -164,9 +170,14 @@ export async function reserve(nodes, limits, work, leaseMs) {
   const decision = decisionOf(response);
   if (decision === undefined) throw refusal(response);
   if (!decision.allowed) throw new RateLimited({ ...response.json, status: response.status }, decision);
+  let hasFailed = false;
   try {
     return await work({ decision, cost });
+  } catch (error) {
+    hasFailed = true;
+    throw error;
   } finally {
-    await lease.settle((estimate) => cost.settle(estimate.policy) ?? estimate.cost, nodes.deadlineMs);
+    const refund = hasFailed && !cost.isAnySet ? refundOf(nodes, copies, { call: lease.call, outcome: response, closeCount }) : undefined;
+    await Promise.all([lease.settle((estimate) => cost.settle(estimate.policy) ?? (hasFailed ? 0 : estimate.cost), nodes.deadlineMs), refund?.(nodes.deadlineMs)]);
   }
 }

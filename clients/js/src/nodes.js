@@ -3,6 +3,7 @@
 import { performance } from "#clock";
 import { sharesIo } from "#runtime";
 import { NodeResponse } from "./response.js";
+import { Backlog } from "./backlog.js";
 import { CallQueue } from "./batches/queue.js";
 import { CHECKS } from "./batches/routes.js";
 import { KnownPolicies } from "./checks/policies.js";
@@ -108,13 +109,12 @@ export function requestedWaitMs(path, body) {
 }
 
 export class Nodes {
-  /** @type {Set<AbortController>} The running settlements and refunds of checks whose outcome is unknown. `close` cancels them. */
-  pendingRefunds = new Set();
   /** How often `close` was called. */
   closeCount = 0;
   /** Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
+  #backlog = new Backlog();
   /** @type {Map<BatchRoute, CallQueue>} */
   #queues = new Map();
 
@@ -142,6 +142,11 @@ export class Nodes {
     /** The caller's `fetch` may add traces that the client can't see. */
     this.hasOwnFetch = fetch !== undefined;
     this.#leaders = leaders;
+  }
+
+  /** Where no request may wait for the I/O of another, each step is retried by itself, for as long as its request lives. */
+  get backlog() {
+    return sharesIo ? this.#backlog : new Backlog();
   }
 
   /**
@@ -226,7 +231,6 @@ export class Nodes {
 
   close() {
     this.closeCount++;
-    for (const refund of this.pendingRefunds) refund.abort();
     for (const { transport, health } of this.all) {
       health.endWatch();
       transport.close();

@@ -1,4 +1,4 @@
-// Refunds the quotas of a check whose work never began. Rates keep their count, and a lease settles what it has reserved.
+// Refunds the quotas of a check whose work never began or has failed. Rates keep their count, and a lease settles what it has reserved.
 
 import { NodeResponse } from "./response.js";
 import { checkCall, itemsOf, withRetryId } from "./limits.js";
@@ -7,7 +7,9 @@ import { sendPendingRefund, sendSettlements } from "./settlements.js";
 
 /** @import { Limit } from "../index.js" */
 /** @import { Undecided } from "./batches/queue.js" */
+/** @import { Item } from "./limits.js" */
 /** @import { Nodes } from "./nodes.js" */
+/** @import { Ending } from "./settlements.js" */
 
 /** @typedef {(deadlineMs: number) => Promise<void>} Refund It waits for the quotas that were charged for certain, and never fails. */
 
@@ -37,11 +39,15 @@ export function refundOf(nodes, limits, { call, outcome, closeCount }) {
     else if ((result?.degraded || (call.mayHaveApplied && !isAdmitted)) && nodes.policies.mayBeQuota(limits[at].policy)) unconfirmed.push(limits[at]);
   }
   if (charged.length + unconfirmed.length === 0) return undefined;
-  /** @type {(item: Limit) => Call} */
-  const callOf = ({ policy, key, cost }) => new Call("POST", "/v1/limits/refund", { policy, key: asName(key), cost, request_id: call.checkId }, `${policy}\n${key}`);
+  /** @type {(item: Item) => Ending} */
+  const endingOf = ({ policy, key, cost }) => ({
+    call: new Call("POST", "/v1/limits/refund", { policy, key: asName(key), cost, request_id: call.checkId }, `${policy}\n${key}`),
+    kind: "refund",
+    items: [{ policy, key, cost }],
+  });
   return async (deadlineMs) => {
-    for (const item of itemsOf(unconfirmed)) void sendPendingRefund(nodes, callOf(item), closeCount);
-    if (charged.length > 0) await sendSettlements(nodes, itemsOf(charged).map(callOf), deadlineMs);
+    for (const item of itemsOf(unconfirmed)) sendPendingRefund(nodes, endingOf(item), closeCount);
+    if (charged.length > 0) await sendSettlements(nodes, itemsOf(charged).map(endingOf), deadlineMs);
   };
 }
 

@@ -25,6 +25,9 @@ export { AsyncLocalStorage };
 /** @type {<A, R>(run: (argument: A) => R) => (argument: A) => R} Binds a function to the current asynchronous context. */
 export const inThisContext = (run) => AsyncLocalStorage.bind(run);
 
+/** @type {(listener: () => void) => unknown} */
+export const onExit = (listener) => sharesIo && process.once("exit", listener);
+
 /** @type {(path: string | URL) => string} */
 export const readText = (path) => readFileSync(path, "utf8");
 

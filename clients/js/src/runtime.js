@@ -10,6 +10,9 @@ export const sharesIo = false;
 
 export const isShortOfFiles = () => false;
 
+/** @type {(listener: () => void) => unknown} */
+export const onExit = () => {};
+
 /** @type {(path: string | URL) => string} */
 export const readText = () => {
   throw new TypeError("tokenFile needs Node.js, Bun or Deno: in this runtime, let token be a function");

@@ -112,7 +112,7 @@ test("a request that fails open pays what its handler has cost", async (t) => {
 for (const [name, stack] of Object.entries(STACKS)) {
   const post = (url, headers, body = "{}") => fetch(url, { method: "POST", headers, body }).then(async (response) => (await response.arrayBuffer(), response));
 
-  test(`${name} charges no quota for the 500 of two layers, but for the handler's`, async (t) => {
+  test(`${name} charges no quota for the 500 of two layers`, async (t) => {
     logged(t);
     const key = randomUUID();
     const layersOf = ({ rateLimit, idempotency }) => [
@@ -120,7 +120,29 @@ for (const [name, stack] of Object.entries(STACKS)) {
       ...["a", "b"].map((scope) => idempotency(onceward, { account: () => key, scope })),
     ];
     const url = await listen(t, await stack(layersOf, () => ({ status: 500 })));
-    for (const [headers, bill] of [[{ "idempotency-key": "k" }, 0], [{}, 1]]) assert.deepEqual([(await post(url, headers)).status, await used("bill-team", key)], [500, bill]);
+    assert.deepEqual([(await post(url, { "idempotency-key": "k" })).status, await used("bill-team", key)], [500, 0]);
+  });
+
+  test(`in ${name}, a 401, a 429 and a 5xx cost a rate but no quota, unless the client has left`, async (t) => {
+    logged(t);
+    for (const more of [{}, { slots: "slots" }]) {
+      const [key, leaving] = [randomUUID(), new AbortController()];
+      let handle;
+      const url = await listen(t, await stack(({ rateLimit }) => [rateLimit(onceward, ["bill-team", "bill-rate"], { ...PATIENT, key: () => key, ...more })], (...given) => handle(...given)));
+      for (const [status, bill] of [[401, 0], [429, 0], [500, 0], [503, 0], [undefined, 0], [200, 1], [403, 2]]) {
+        handle = () => (status ? { status } : assert.fail());
+        await post(url).catch(() => {});
+        assert.equal(await used("bill-team", key), bill, `${status}`);
+      }
+      const ended = Promise.withResolvers();
+      handle = async (_, left) => (leaving.abort(), await left, ended.resolve(), { status: 500 });
+      await assert.rejects(fetch(url, { signal: leaving.signal }));
+      await ended.promise;
+      await waitUntil(async () => (await used("slots", key)) === 0);
+      handle = () => ({ status: 500 });
+      await post(url);
+      assert.deepEqual([await used("bill-team", key), (await onceward.usage("bill-rate", key)).remaining], [3, 41]);
+    }
   });
 
   /** Returns the URL of a route that reserves 4000, and a function for its bill. */
@@ -207,11 +229,18 @@ test("a handler of Express may set the cost right after the end, and loses its s
   assert.equal(await settled("bill-tokens", key), 30);
 });
 
-test("work without a cost pays the estimate, whatever it throws", async () => {
+test("work without a cost pays nothing, whatever it throws", async () => {
   for (const error of [new Error("Premature close"), AbortSignal.abort().reason]) {
     const key = randomUUID();
-    await assert.rejects(onceward.reserve([{ policy: "bill-tokens", key, cost: 4_000 }], () => Promise.reject(error)));
-    assert.equal(await used("bill-tokens", key), 4_000);
+    await assert.rejects(onceward.reserve([{ policy: "bill-tokens", key, cost: 4_000 }, { policy: "bill-team", key, reserve: false }], () => Promise.reject(error)));
+    assert.deepEqual([await settled("bill-tokens", key), await used("bill-team", key)], [0, 0]);
+  }
+});
+
+test("a cost above the limit is refused for good", async () => {
+  for (const cost of [51, 1e13]) {
+    const response = await forFetch.rateLimit(onceward, "bill-rate", { ...PATIENT, key: () => "large", cost: () => cost })(assert.fail)(new Request("http://app"));
+    assert.deepEqual([response.status, response.headers.get("retry-after"), (await response.text()).includes("does not help")], [429, null, true]);
   }
 });
 

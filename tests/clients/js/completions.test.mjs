@@ -59,9 +59,9 @@ function changing(change) {
 test("only the events that a node's error names are left out", async (t) => {
   const lines = logged(t);
   const types = ["a", "bad", ...Array(8).fill("b"), "bad", "c"];
-  const publish = (attempt) => types.forEach((type) => attempt.publish(type, {}));
+  const publish = (attempt) => types.forEach((type) => attempt.publish(type, { id: 7 }));
   assert.deepEqual(await outcome(publish, changing((body) => body.replace('"bad"', '"no type!"'))), [201, types.filter((type) => type !== "bad")]);
-  assert.equal(lines.filter((line) => /event bad .* not published/.test(line)).length, 2);
+  assert.equal(lines.filter((line) => /event bad of the idempotency key "k" .* not published.* its payload: {"id":7}$/.test(line)).length, 2);
 });
 
 test("no other refusal of a completion gives a success without its event", async (t) => {

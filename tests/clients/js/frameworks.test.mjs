@@ -86,7 +86,8 @@ for (const [framework, application] of Object.entries(APPLICATIONS)) {
     const html = () => new Response("<p>wait", { status: 200, headers: { "content-type": "text/html", "retry-after": "99" } });
     const cases = [[({ limit }) => ({ limit }), "application/json", /^{"limit":1}$/], [() => "wait", "text/plain; charset=utf-8", /^wait$/], [html, "text/html", /^<p>wait$/], [() => {}, "application/problem+json", /rate_limited/]];
     for (const [bodyOf, type, body] of cases) {
-      const url = await start(t, "1/hour", { cost: 2, refusal: async (_, decision) => bodyOf(decision) });
+      const url = await start(t, "1/hour", { refusal: async (_, decision) => bodyOf(decision) });
+      await (await post(`${url}/orders/`)).arrayBuffer();
       const response = await post(`${url}/orders/`);
       assert.deepEqual([response.status, ...["content-type", "retry-after", "ratelimit-limit"].map((name) => response.headers.get(name))], [429, type, "1", "1"]);
       assert.match(await response.text(), body);

@@ -102,8 +102,10 @@ export class Limits {
     return { ...result, ...banned(state.banMs) };
   }
 
-  /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. */
+  /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. Without `overrides`, blocked keys stay blocked. */
   put(policy, spec) {
+    const blocks = Object.entries(this.#policies.specs.get(policy)?.overrides ?? {}).filter(([, own]) => own === "deny");
+    if (blocks.length > 0) spec.overrides ??= Object.fromEntries(blocks);
     const names = [...this.#states.keys()].filter((name) => name.startsWith(`${policy}\n`));
     const before = names.map((name) => this.#policies.bucket({ policy, key: name.slice(policy.length + 1) }));
     this.#policies.specs.set(policy, spec);
@@ -175,7 +177,7 @@ export class Limits {
     if (bucket.limit !== undefined && cost <= remaining) return result;
     const refused = { ...result, allowed: false, reason: bucket.limit === undefined ? "no_plan" : kind, retry_after_ms: null };
     // A limit of 0 stands for an empty bucket.
-    if (bucket.limit === undefined || (cost > limit && limit > 0 && !bucket.isRefused)) return refused;
+    if (bucket.limit === undefined || (cost > limit && limit > 0)) return refused;
     return { ...refused, retry_after_ms: 1_000, denied_by: more && (cost <= limit - used ? "reservations" : "usage") };
   }
 }

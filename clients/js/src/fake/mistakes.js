@@ -37,7 +37,6 @@ export const ofCheck = (policies, { checks: [...items], lease_ms: leaseMs, reque
   [isWithin(lengthOf(retryId ?? "-"), 1, 64), "a retry_id has 1 to 64 bytes"],
   [!(id && retryId), "a check has a request_id or a retry_id, not both"],
   [isWithin(leaseMs, 100, 86_400_000), "a lease is 100 ms to a day"],
-  [[...items].every((item) => !policies.bucket(item).isRefused), "a cost is at most the limit"],
   [!leaseMs || id, "a lease needs a request_id"],
   [leaseMs || mode === "peek" || [...items].every((item) => policies.bucket(item).algorithm !== "concurrency"), "slots need a lease"],
 ];

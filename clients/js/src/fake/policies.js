@@ -26,13 +26,11 @@ export class Policies {
     /** @type {number | undefined} */
     const limit = options.burst ?? options.limit ?? rateOf(options.rate)?.tokens ?? ([options, options.default].includes("deny") ? undefined : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => (one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one));
-    // Without plans and billing, a cost above the limit is a mistake of the caller.
-    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
     const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
     const choice = spec.on_unavailable ?? (["calendar", "concurrency"].includes(algorithm) ? "deny" : "local");
     /** @type {string | undefined} What a check's result says. */
     const onUnavailable = isShadow || choice === "local" ? undefined : choice;
-    return { isRefused, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, onUnavailable };
+    return { name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, onUnavailable };
   }
 
   /** @type {(policy: string, changes: Json[]) => Reply} */

@@ -32,6 +32,15 @@ const waived = shared("waived", new WeakSet());
 /** @type {WeakMap<object, (() => Promise<void>)[]>} The refunds of the quotas that a request has passed. */
 const refunds = shared("refunds", new WeakMap());
 
+/** @type {WeakMap<object, number>} The status of a handler whose response has been replaced, because it is not stored yet. */
+const statuses = shared("statuses", new WeakMap());
+
+/** @type {(request: object, status: number) => void} Lets limits further outside charge this status. The retry is a replay, which is free. */
+export const noteStatus = (request, status) => void statuses.set(originOf(request), status);
+
+/** @type {(status: number | undefined) => boolean} Whether the caller is unknown or refused, or the handler has failed. That costs no quota. */
+export const isFailure = (status = 0) => status === 401 || status === 429 || status >= 500;
+
 /** @type {(request: object) => Cost} */
 export function costOf(request) {
   const cost = costs.get(originOf(request));
@@ -74,8 +83,8 @@ export class Admission {
   reset;
   /** @type {(() => void) | undefined} It gives back what the fallback has taken. Only a request in an outage has it. */
   giveBack;
-  /** Whether `waive` would refund a quota. */
-  isRefundable = false;
+  /** @type {(() => Promise<void>) | undefined} */
+  #refund;
   #request;
   #options;
   #policies;
@@ -104,10 +113,17 @@ export class Admission {
     return this.lease !== undefined || this.reset !== undefined;
   }
 
-  /** @param {Refund} refund It runs if the request is waived. */
+  /** Whether a waiver or a failure would refund a quota. */
+  get isRefundable() {
+    return this.#refund !== undefined;
+  }
+
+  /** @param {Refund} refund It runs once if the request is waived or fails. */
   onWaiver(refund) {
-    this.isRefundable = true;
-    refunds.set(this.#request, [...(refunds.get(this.#request) ?? []), () => refund(this.#options.timeoutMs)]);
+    /** @type {Promise<void> | undefined} */
+    let sent;
+    this.#refund = () => (sent ??= refund(this.#options.timeoutMs));
+    refunds.set(this.#request, [...(refunds.get(this.#request) ?? []), this.#refund]);
   }
 
   /**
@@ -143,7 +159,7 @@ export class Admission {
   }
 
   /**
-   * Settles the lease, or resets the key. Only the first call has an effect.
+   * Settles the lease, refunds the quotas of a failure, or resets the key. Only the first call has an effect.
    * @param {number | undefined} sent The status of the response.
    * @returns {Promise<void>}
    */
@@ -151,11 +167,11 @@ export class Admission {
     if (this.#hasEnded) return;
     this.#hasEnded = true;
     clearTimeout(this.#hangUp?.timer);
-    const status = this.#hangUp ? this.#hangUp.status : sent;
+    const status = this.#hangUp ? this.#hangUp.status : sent && (statuses.get(this.#request) ?? sent);
     if (status !== undefined && this.#options.counts?.includes(status) === false) this.giveBack?.();
     // This always yields, so a handler may set the cost right after it has ended the response.
     await (status !== undefined && this.#options.resets?.includes(status) && this.reset?.());
-    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs);
+    await Promise.all([this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs), isFailure(status) && this.#refund?.()]);
   }
 
   /**

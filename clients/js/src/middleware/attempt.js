@@ -6,6 +6,7 @@ import { Outbox } from "../messages.js";
 import { withDefaults } from "../options.js";
 import { isConflict } from "../receipts/errors.js";
 import { Receipt } from "../receipts/receipt.js";
+import { noteStatus } from "./admission.js";
 import { originOf } from "./origins.js";
 import { HANDLER_FAILED, IN_PROGRESS, problem } from "./replies.js";
 import { toStored } from "./stored.js";
@@ -45,6 +46,7 @@ export const attemptOf = (request) => attempts.get(originOf(request));
 export class RunningAttempt {
   /** @type {HeldKey | undefined} */
   #held;
+  #request;
   #options;
   #route;
   #stopRenewing;
@@ -78,6 +80,7 @@ export class RunningAttempt {
     this.token = names.token;
     // A getter of the class would be missing from `{ ...attempt }`.
     Object.defineProperty(this, "transaction", { enumerable: true, get: () => this.#requestTransaction() });
+    this.#request = request;
     this.#options = options;
     this.#route = route;
     this.#stopRenewing = this.#held?.renew(options.leaseMs, RENEW_MAX_MS);
@@ -158,6 +161,7 @@ export class RunningAttempt {
       // Another attempt took over, or a person settled the key. That response counts.
       if (isFenced(error)) return IN_PROGRESS;
       console.warn(`onceward: the response of the idempotency key ${JSON.stringify(this.key)} is not stored yet: ${error}`);
+      noteStatus(this.#request, status);
       return NOT_STORED;
     } finally {
       this.#stopRenewing?.();

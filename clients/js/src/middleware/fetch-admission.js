@@ -16,7 +16,7 @@ import { handling } from "./origins.js";
  * @returns {Promise<Response>}
  */
 export async function watch(request, admission, handle) {
-  const response = await (admission.isOpen ? settling(request, admission, handle) : admission.isRefundable ? handling(request, handle) : handle());
+  const response = await (admission.isOpen ? settling(request, admission, handle) : admission.isRefundable ? refunding(request, admission, handle) : handle());
   // A switch of protocols can't be copied.
   if (admission.headers["ratelimit-remaining"] === undefined || response.status < 200) return response;
   // The headers of a redirect or of a fetched response can't be changed.
@@ -31,6 +31,35 @@ export async function watch(request, admission, handle) {
 }
 
 /**
+ * A handler that passes the signal on fails when its client hangs up, so its status doesn't count. One with an idempotency key
+ * goes on. The idempotency middleware replaces the signal, so this is called before the handler.
+ * @type {(request: Request, signal?: AbortSignal) => (status: number) => number | undefined}
+ */
+const statusUnlessLeft = (request, signal = request.signal) => (status) => (signal?.aborted && attemptOf(request) === undefined ? undefined : status);
+
+/** @type {(error: unknown) => number} */
+const statusOfThrown = (error) => (error instanceof Response ? error.status : 500);
+
+/**
+ * Runs the handler under a quota without a lease, for which only the status matters.
+ * @param {Request} request
+ * @param {Admission} admission
+ * @param {() => Response | Promise<Response>} handle
+ * @returns {Promise<Response>}
+ */
+async function refunding(request, admission, handle) {
+  const unlessLeft = statusUnlessLeft(request);
+  try {
+    const response = await handling(request, handle);
+    await admission.end(unlessLeft(response.status));
+    return response;
+  } catch (error) {
+    await admission.end(unlessLeft(statusOfThrown(error)));
+    throw error;
+  }
+}
+
+/**
  * Runs the handler. Returns its response with a body that settles when it ends, breaks off or is cancelled.
  * @param {Request} request
  * @param {Admission} admission
@@ -38,11 +67,7 @@ export async function watch(request, admission, handle) {
  * @returns {Promise<Response>}
  */
 async function settling(request, admission, handle) {
-  // The idempotency middleware replaces the signal.
-  const { signal } = request;
-  // A handler that passes the signal on fails when its client hangs up, so its status doesn't count. One with an idempotency key goes on.
-  /** @type {(status: number) => number | undefined} */
-  const unlessLeft = (status) => (signal.aborted && attemptOf(request) === undefined ? undefined : status);
+  const [{ signal }, unlessLeft] = [request, statusUnlessLeft(request)];
   try {
     const response = await handling(request, handle);
     refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => void waive(request));
@@ -54,7 +79,7 @@ async function settling(request, admission, handle) {
     }
     return new Response(watched(response.body.getReader(), { status, length, isStream: isStream(response) }, signal, admission), response);
   } catch (error) {
-    await admission.end(unlessLeft(error instanceof Response ? error.status : 500));
+    await admission.end(unlessLeft(statusOfThrown(error)));
     throw error;
   }
 }

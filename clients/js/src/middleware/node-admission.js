@@ -1,7 +1,7 @@
 // Ends an admission with a response of Node's HTTP server, for Express and Fastify.
 
-import { asFailure, lengthOf, waive } from "./admission.js";
-import { pendingAttempts } from "./attempt.js";
+import { asFailure, isFailure, lengthOf, waive } from "./admission.js";
+import { attemptOf, pendingAttempts } from "./attempt.js";
 
 /** @import { ServerResponse } from "node:http" */
 /** @import { Admission } from "./admission.js" */
@@ -15,7 +15,11 @@ import { pendingAttempts } from "./attempt.js";
  * @returns {boolean}
  */
 export function watch(request, response, admission) {
-  if (!admission.isOpen) return true;
+  if (!admission.isOpen) {
+    // A quota without a lease needs only the status. A client that has left before it is charged, unless its handler goes on.
+    if (admission.isRefundable) delayLastBytes(response, admission, () => isFailure(response.statusCode) && (!isClosed(response) || attemptOf(request) !== undefined));
+    return true;
+  }
   const hasLeft = isClosed(response);
   if (hasLeft && !pendingAttempts.has(request)) {
     void waive(request);
@@ -59,9 +63,10 @@ function watchBreak(response) {
  * The call that completes the response, and all that follow it, wait until the admission has ended.
  * @param {ServerResponse} response
  * @param {Admission} admission
+ * @param {() => boolean} [isRefunded] With it, the first call waits if this is true, and otherwise none does.
  * @returns {() => number} Returns the number of bytes that were passed to `write`.
  */
-function delayLastBytes(response, admission) {
+function delayLastBytes(response, admission, isRefunded) {
   /** @type {Record<string, Function>} */
   const original = { write: response.write, end: response.end };
   /** @type {(() => void)[] | undefined} */
@@ -88,7 +93,7 @@ function delayLastBytes(response, admission) {
       admission.noteProgress();
       written += Buffer.byteLength(args[0], typeof args[1] === "string" ? /** @type {BufferEncoding} */ (args[1]) : undefined);
       const length = lengthOf(response.req?.method, response.statusCode, response.getHeader("content-length"));
-      if (!waiting && written < length) return original.write.apply(response, args);
+      if (!waiting && !isRefunded && written < length) return original.write.apply(response, args);
       delay(() => original.write.apply(response, args));
       return true;
     },
@@ -100,7 +105,10 @@ function delayLastBytes(response, admission) {
     },
   };
   for (const name of Object.keys(watched)) {
-    Reflect.set(response, name, (/** @type {unknown[]} */ ...args) => (isSettled ? original : watched)[name].apply(response, args));
+    Reflect.set(response, name, (/** @type {unknown[]} */ ...args) => {
+      isSettled ||= !waiting && isRefunded?.() === false;
+      return (isSettled ? original : watched)[name].apply(response, args);
+    });
   }
   return () => written;
 }

@@ -4,7 +4,7 @@ import { NodeResponse } from "../response.js";
 import { digest, utf8 } from "../bytes.js";
 import { Refusals } from "../checks/refusals.js";
 import { UnknownAddress } from "../errors.js";
-import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
+import { COST_MAX, Lease, LEASE_DEFAULT_MS } from "../leases.js";
 import { checkCall, decisionOf, limitHeaders, withRetryId } from "../limits.js";
 import { rareLog } from "../log.js";
 import { Call, refusal } from "../nodes.js";
@@ -162,8 +162,8 @@ export class Limiter {
     const cost = typeof costOf === "function" ? await costOf(request) : costOf;
     /** @type {Limit[]} */
     const limits = [];
-    /** @type {(policy: string, cost: number, reserve: boolean) => void} */
-    const add = (policy, cost, reserve) => void limits.push({ policy, key: "", cost, plan: undefined, reserve });
+    /** @type {(policy: string, cost: number, reserve: boolean) => void} A node takes a cost above the maximum for a mistake, but it only never fits. */
+    const add = (policy, cost, reserve) => void limits.push({ policy, key: "", cost: cost > COST_MAX ? COST_MAX : cost, plan: undefined, reserve });
     if (cost !== 0) for (const policy of policies) add(policy, cost, counts !== undefined);
     for (const policy of slots) add(policy, 1, true);
     for (const policy of reserves) {
