@@ -402,6 +402,12 @@
     - {headers: {x-cost: "3"}, gets: 201}
     - {headers: {x-cost: "0"}, gets: 201, has: {ratelimit-remaining: null}}
 
+- rule: A cost above the limit is refused for good
+  setup: cost
+  steps:
+    - {headers: {x-cost: "1"}, gets: 201}
+    - {headers: {x-cost: "11"}, gets: 429 rate_limited, has: {retry-after: null}, json: {detail: …does not help}}
+
 - rule: A request may name its plan
   setup: plan
   steps:
@@ -482,6 +488,27 @@
     - {gets: 400 invalid_request, used: {tokens: 1, ten: 4, slots: 0}}
     - {key: b, gets: 201}
     - {key: c, gets: 429 rate_limited, used: {tokens: 2, ten: 6, slots: 0}}
+
+- rule: A 401, a 429 and a 5xx cost no quota, but rates count them
+  setup: quota-and-rate
+  steps:
+    - {handler: {status: 401}, gets: 401, used: {calls: 0, ten: 1}}
+    - {handler: {status: 429}, gets: 429, used: {calls: 0, ten: 2}}
+    - {handler: {status: 503}, gets: 503, used: {calls: 0, ten: 3}}
+    - {handler: {crash: true}, gets: 500, used: {calls: 0, ten: 4}}
+    - {handler: {status: 403}, gets: 403, used: {calls: 1, ten: 5}}
+
+- rule: A failure that `counts` lists costs a quota
+  setup: quota-counts
+  steps: [{handler: {status: 503}, gets: 503, used: {calls: 1}}, {handler: {status: 500}, gets: 500, used: {calls: 1}}]
+
+- rule: Inside the keys, the call that took a quota's last unit is replayed, and a refusal frees the key
+  setup: keys-around-leases
+  steps:
+    - {key: a, handler: {cost: 7}, gets: 201}
+    - {key: b, handler: {cost: 993}, gets: 201}
+    - {key: b, gets: replay, used: {calls: 2, tokens: 1000, slots: 0}}
+    - {times: 2, key: c, gets: 429 rate_limited, has: {idempotent-replayed: null}}
 
 - rule: A refusal by one quota costs no other
   setup: keys-around-quotas

@@ -107,6 +107,14 @@ setups:
       - {limit: [two], key: user}
   keys-around-quotas:
     layers: [{keys: {}}, {limit: [tokens], key: user}, {limit: [calls], key: user}]
+  keys-around-leases:
+    layers: [{keys: {}}, {limit: [calls], key: user, slots: slots, reserve: {tokens: 100}}]
+  quota-and-rate:
+    layers: [{limit: [calls, ten], key: user}]
+    gate: {limits: [{policy: calls, key: "{account}"}, {policy: ten, key: "{account}"}]}
+  quota-counts:
+    layers: [{limit: [calls], key: user, counts: [503]}]
+    gate: {limits: [{policy: calls, key: "{account}", counts: [503]}]}
   keys-around-limit:
     layers: [{keys: {}}, {limit: [two], key: user}]
   quota-around-rate:
