@@ -79,7 +79,7 @@ function bounds({ node, endedWell, requests, tries }, owed, ifExpired) {
 
 test("the export has what the API's books say", { timeout: 280_000 }, async (t) => {
   const [calls, cwd, months] = [[], dirname(process.env.CALM), new Set([month()])];
-  writeFileSync(join(cwd, "gate.json"), gate.replaceAll("http://127.0.0.1:8080", await listen(t, api(calls))));
+  writeFileSync(join(cwd, "gate.yaml"), gate.replaceAll("http://127.0.0.1:8080", await listen(t, api(calls))));
   const env = { ...process.env, ONCEWARD_URL: process.argv[3] };
   const run = (lines) => promisify(execFile)("bash", ["-ec", `onceward() { "$PROGRAM" "$@"; }\n${lines}`], { cwd, env });
   await run(setUp);
@@ -91,7 +91,7 @@ test("the export has what the API's books say", { timeout: 280_000 }, async (t) 
   // No answer shows whether a lease that has expired is charged yet.
   await sleep(10_000);
 
-  const rules = { tokens: [(it) => it.tokens, COST], monthly: [() => 1, 1] };
+  const rules = { tokens: [(it) => it.tokens, COST], monthly: [(it) => Number(it.fate !== "refuses"), 1] };
   for (const [policy, rule] of Object.entries(rules)) {
     const exports = [...months.add(month())].map((period) => `onceward limit export ${policy} --period ${period} --json`);
     const lines = (await run(exports.join("\n"))).stdout.trim().split("\n").map((line) => JSON.parse(line));

@@ -49,7 +49,7 @@ test("the guide goes from the first call to the month's export", { timeout: 240_
   let paused = Promise.resolve();
   const directory = mkdtempSync(join(tmpdir(), "onceward-guide-"));
   t.after(() => rmSync(directory, { recursive: true }));
-  writeFileSync(join(directory, "gate.json"), gate.replaceAll("http://127.0.0.1:8080", await listen(t, api(customers, () => paused))));
+  writeFileSync(join(directory, "gate.yaml"), gate.replaceAll("http://127.0.0.1:8080", await listen(t, api(customers, () => paused))));
   const env = { ...process.env, ONCEWARD_URL: process.argv[3] };
   const run = (commands) => promisify(execFile)("bash", ["-ec", `onceward() { "$PROGRAM" "$@"; }\n${commands}`], { cwd: directory, env });
   const { stdout, stderr } = await run(setUp);
@@ -72,8 +72,8 @@ test("the guide goes from the first call to the month's export", { timeout: 240_
   await openai("sk-ann").responses.retrieve("resp_1");
   await failure(chat("sk-other"), OpenAI.AuthenticationError, { status: 401 });
   await failure(openai("sk-ann").responses.create({ background: true }), OpenAI.BadRequestError, { message: /background/ });
-  const statuses = ["/health", "/identify", "/v1/realtime"].map(async (path) => (await fetch(gates[2] + path)).status);
-  assert.deepEqual(await Promise.all(statuses), [200, 404, 404]);
+  const statuses = ["/health", "/identify", "/v1/realtime", "/v1/responses"].map(async (path) => (await fetch(gates[2] + path)).status);
+  assert.deepEqual(await Promise.all(statuses), [200, 404, 404, 404]);
   resume();
   await chat("sk-bob", { max_tokens: 50 });
   // A rate forgets the plan of a key that is idle.

@@ -77,6 +77,12 @@ async fn paid_api_guide_exports_the_usage_of_the_official_sdk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paid_api_guide_settles_frees_or_refuses_each_call_of_the_official_sdks() {
+    require!(JAVASCRIPT);
+    run("paid_calls", &mut cluster().await, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn web_pages_read_what_cors_allows_them_and_websockets_pass() {
     require!(JAVASCRIPT, "chromium");
     let mut cluster = cluster().await;

@@ -30,7 +30,7 @@ fn refused_by(answer: &HttpMessage, policy: &str) -> Result<(), String> {
 async fn the_guide_sets_up_all_four_limits_in_25_lines() {
     let page = fs::read_to_string(format!("{ROOT}/docs/paid-api.md")).unwrap();
     let blocks = split(page.split("## Try it").next().unwrap()).1;
-    let [("js", _), ("json gate.json", spec), ("sh", commands), ("output", _)] = &blocks[..] else {
+    let [("js", _), ("yaml gate.yaml", spec), ("sh", commands), ("output", _)] = &blocks[..] else {
         panic!("{blocks:?}")
     };
     assert!(spec.lines().count() + commands.lines().count() <= LINES_MAX);
@@ -45,7 +45,7 @@ async fn the_guide_sets_up_all_four_limits_in_25_lines() {
 
 async fn follow(site: &GateCluster, spec: &str, commands: &str) -> Result<(), String> {
     let (gate, api, dir) = (site.draft("api").await, site.cluster.api(1), site.cluster.dir());
-    fs::write(dir.join("gate.json"), spec.replace("http://127.0.0.1:8080", &gate.upstream.url)).unwrap();
+    fs::write(dir.join("gate.yaml"), spec.replace("http://127.0.0.1:8080", &gate.upstream.url)).unwrap();
     let script = format!("onceward() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}");
     let mut shell = Command::new("bash");
     shell.args(["-ec", &script]).current_dir(dir).env_clear().env("PATH", env::var_os("PATH").unwrap());
@@ -77,10 +77,10 @@ async fn follow(site: &GateCluster, spec: &str, commands: &str) -> Result<(), St
     refused_by(&call(1).await, "monthly")?;
     reset("monthly").await?;
 
-    gate.upstream.hold("/v1/slow");
+    gate.upstream.hold("/v1/embeddings");
     let mut running = Vec::new();
     for node in [1, 2, 3, 1, 2] {
-        let mut client = gate.open(node, "POST /v1/slow", ANN, "").await;
+        let mut client = gate.open(node, "POST /v1/embeddings", ANN, "").await;
         tokio::select! {
             upstream = gate.upstream.held() => running.push((client, upstream)),
             _ = client.has_more() => return Err(format!("{:?}", client.message().await)),
