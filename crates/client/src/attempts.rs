@@ -16,11 +16,10 @@ use tokio::{
 use tracing::{error, warn};
 
 use crate::{
-    Answer, Begin, Ended, Error, OnLeaseExpiry, Onceward, calls::ApiCall, keys::with_application, transport::BEGIN,
+    Answer, Begin, Ended, Error, OnLeaseExpiry, Onceward, calls::ApiCall, keys::with_application, retries::TURN,
+    transport::BEGIN,
 };
 
-/// How long a step is retried in the background. By then, any shard that can elect a leader has done so.
-pub(crate) const BACKGROUND_RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long a handler's lease is renewed. After that, the key of a hung handler is subject to `on_lease_expiry`.
 pub(crate) const RENEW_MAX: Duration = Duration::from_secs(600);
 /// The shortest lease that a node grants.
@@ -73,19 +72,24 @@ impl PendingBegin<'_> {
     /// Frees the key if the attempt has it, and retires its id, so that a `begin` that is still in flight takes nothing.
     /// The receiver learns when that has ended.
     fn spawn_abandon(&self) -> oneshot::Receiver<()> {
-        let (onceward, (done, ended)) = (self.onceward.clone().with_deadline(BACKGROUND_RETRY_MAX), oneshot::channel());
+        let (onceward, (done, ended)) = (self.onceward.clone().with_deadline(TURN), oneshot::channel());
         let Begin { account, key, attempt_id, .. } = self.begin;
         let body = json!({ "account": account, "key": key, "attempt_id": attempt_id });
         let (account, key) = ((*account).to_owned(), (*key).to_owned());
         self.onceward.spawn_release(async move {
             let _done = done;
-            let answer = onceward.call(&ApiCall::post(&account, ABANDON, &body)).await;
+            let call = ApiCall::post(&account, ABANDON, &body);
+            let answer = onceward.until_shutdown(onceward.tasks.releases.retry(|| onceward.call(&call))).await;
             if let Err(error) = answer.and_then(|answer| answer.parse_ended()) {
-                error!(account, key, %error, "an idempotency key may stay open");
+                log_not_freed(&account, &key, &error);
             }
         });
         ended
     }
+}
+
+fn log_not_freed(account: &str, key: &str, error: &Error) {
+    error!(account, key, %error, "an idempotency key may stay open");
 }
 
 impl Drop for PendingBegin<'_> {
@@ -196,13 +200,21 @@ impl HeldKey {
 
     /// Stores the response and publishes the messages.
     pub(crate) async fn complete(self, response: Value, messages: Vec<Value>) -> Result<CompletionOutcome, Error> {
-        self.run_with_background_retry(move |held| held.try_complete(response.clone(), messages.clone())).await
+        let status = response["status"].as_u64();
+        let events: Value = messages.iter().map(|message| message["eventType"].clone()).collect();
+        let log = move |account: &str, key: &str, error: &Error| {
+            error!(
+                account, key, status, %events, %error,
+                "the response of an idempotency key was not stored, so the key may stay open"
+            );
+        };
+        self.run_with_background_retry(move |held| held.try_complete(response.clone(), messages.clone()), log).await
     }
 
     /// Frees the key.
     pub(crate) async fn abandon(self) {
         // Ignore errors. A key that isn't freed is subject to `on_lease_expiry`, which is safe.
-        let _ = self.run_with_background_retry(HeldKey::try_abandon).await;
+        let _ = self.run_with_background_retry(HeldKey::try_abandon, log_not_freed).await;
     }
 
     /// Abandons the key and retires the attempt's id, so that a `begin` that is still in flight can't acquire the key
@@ -214,24 +226,34 @@ impl HeldKey {
     }
 
     /// Runs `step` in its own task. If the nodes don't respond in time, the caller gets the error, and the task keeps
-    /// retrying in the background.
-    async fn run_with_background_retry<T, F>(self, step: impl Fn(HeldKey) -> F + Send + 'static) -> Result<T, Error>
+    /// retrying in the background. If that fails, `log_failure` gets the account, the key and the error.
+    async fn run_with_background_retry<T, F>(
+        self,
+        step: impl Fn(HeldKey) -> F + Send + Sync + 'static,
+        log_failure: impl FnOnce(&str, &str, &Error) + Send + 'static,
+    ) -> Result<T, Error>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send,
     {
         let (caller, result_receiver) = oneshot::channel();
         self.onceward.clone().spawn_tracked(async move {
-            let result = step(self.clone()).await;
-            let goes_on = matches!(result, Err(Error::Unavailable(_)));
-            // The caller may have been cancelled.
-            let _ = caller.send(result);
-            let later = HeldKey { onceward: self.onceward.clone().with_deadline(BACKGROUND_RETRY_MAX), ..self.clone() };
-            if goes_on && let Err(error) = step(later).await {
-                error!(account = self.account, key = self.key, %error, "an idempotency key stays open");
+            let later = HeldKey { onceward: self.onceward.clone().with_deadline(TURN), ..self.clone() };
+            let tries = async {
+                let result = step(self.clone()).await;
+                let goes_on = matches!(result, Err(Error::Unavailable(_)));
+                // The caller may have been cancelled.
+                let _ = caller.send(result);
+                if goes_on {
+                    self.onceward.tasks.results.retry(|| step(later.clone())).await?;
+                }
+                Ok(())
+            };
+            if let Err(error) = self.onceward.until_shutdown(tries).await {
+                log_failure(&self.account, &self.key, &error);
             }
         });
-        result_receiver.await.unwrap_or_else(|_| Err(Error::Unavailable("the client failed".to_owned())))
+        result_receiver.await.unwrap_or_else(|_| Err(Error::Unavailable("the client has shut down".to_owned())))
     }
 
     /// Completes the key. If a node's error names the response or some messages, it retries without those. Any other
@@ -254,8 +276,9 @@ impl HeldKey {
             let blames = |part: &str| errors.iter().any(|error| error.field.split('.').next() == Some(part));
             let messages = body["messages"].as_array_mut().expect("it was built as a list");
             if let Some(index) = (0..messages.len()).find(|index| blames(&format!("messages[{index}]"))) {
-                error!(account, key, %error, "an event of an idempotency key is not published");
-                messages.remove(index);
+                let message = messages.remove(index);
+                let (event_type, payload) = (message["eventType"].as_str(), &message["payload"]);
+                error!(account, key, event_type, %payload, %error, "an event of an idempotency key is not published");
             } else if completed == CompletionOutcome::Stored && blames("response") {
                 warn!(account, key, %error, "the response of an idempotency key is not kept");
                 let status = status.filter(|status| *status < 600).unwrap_or(500);

@@ -11,25 +11,16 @@ use std::{
 };
 
 use serde_json::Value;
-use tokio::{
-    sync::Semaphore,
-    task::AbortHandle,
-    time::{sleep, timeout},
-};
+use tokio::{task::AbortHandle, time::sleep};
 use tracing::{error, warn};
 
 use crate::{
     Answer, Decision, Error, Limit, Onceward,
-    attempts::BACKGROUND_RETRY_MAX,
     calls::{ApiCall, TRY_TIMEOUT},
     limits::{REFUND, SETTLE, is_inline_rate, lease_body, refund_body},
     new_id,
+    retries::TURN,
 };
-
-/// The most settlements and refunds of unconfirmed items that run at once, and the most that run or wait. During an
-/// outage, every request leaves such items.
-const UNCONFIRMED_RUNNING_MAX: usize = 100;
-const UNCONFIRMED_QUEUED_MAX: usize = 10_000;
 
 /// A guard for what a check has taken. If it is dropped before it is settled, it gives back all but the final costs
 /// under rates.
@@ -56,17 +47,23 @@ struct ChargedItem {
     is_quota: Option<bool>,
 }
 
-/// The queue of a client's settlements and refunds of unconfirmed items.
-pub(crate) struct UnconfirmedQueue {
-    queued: Semaphore,
-    running: Semaphore,
-}
-
 /// A call that settles a lease or refunds a quota.
 struct Settlement {
     path: &'static str,
     routing_key: String,
     body: Value,
+    /// The items, each with the cost that is settled or refunded.
+    items: Vec<ChargedItem>,
+}
+
+/// The quotas that a settlement charges nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refunds {
+    Nothing,
+    /// Those with a final cost, because the work has failed.
+    FinalQuotas,
+    /// Also those under the lease, because the work never began.
+    AllQuotas,
 }
 
 impl Charges {
@@ -143,13 +140,12 @@ impl Charges {
         self.items.clear();
     }
 
-    /// Settles the lease. `cost_of` returns the final cost for a policy and its estimate. With `refunds_quotas`, nothing
-    /// is charged under any quota, with a lease or without. The calls start at once, and the future only waits for
-    /// them, up to `deadline`. Only the first call has an effect.
+    /// Settles the lease. `cost_of` returns the final cost for a policy and its estimate. The calls start at once, and
+    /// the future only waits for them, up to `deadline`. Only the first call has an effect.
     pub(crate) fn settle(
         &mut self,
         cost_of: &dyn Fn(&str, u64) -> u64,
-        refunds_quotas: bool,
+        refunds: Refunds,
         deadline: Duration,
     ) -> impl Future<Output = Result<(), Error>> + use<> {
         if let Some(renewal) = self.renewal.take() {
@@ -157,11 +153,11 @@ impl Charges {
         }
         let (confirmed, unconfirmed): (Vec<_>, Vec<_>) =
             take(&mut self.items).into_iter().partition(|item| item.is_quota.is_some());
-        let later = || self.onceward.clone().with_deadline(BACKGROUND_RETRY_MAX);
-        for settlement in self.settlements(&unconfirmed, cost_of, refunds_quotas) {
+        let later = || self.onceward.clone().with_deadline(TURN);
+        for settlement in self.settlements(&unconfirmed, cost_of, refunds) {
             self.onceward.spawn_release(settlement.send_unconfirmed(later()));
         }
-        let settlements = self.settlements(&confirmed, cost_of, refunds_quotas).into_iter();
+        let settlements = self.settlements(&confirmed, cost_of, refunds).into_iter();
         let tasks: Vec<_> = settlements.map(|it| self.onceward.spawn_tracked(it.send_confirmed(later()))).collect();
         let transport = self.onceward.transport.clone();
         async move {
@@ -182,27 +178,33 @@ impl Charges {
         &self,
         items: &[ChargedItem],
         cost_of: &dyn Fn(&str, u64) -> u64,
-        refunds_quotas: bool,
+        refunds: Refunds,
     ) -> Vec<Settlement> {
         let (mut leased, mut calls) = (Vec::new(), Vec::new());
         for item in items {
-            let may_be_quota = || !self.onceward.known_policies.is_rate(&item.policy);
-            let is_refunded = refunds_quotas && item.is_quota.unwrap_or_else(may_be_quota);
+            let may_be_quota = || item.is_quota.unwrap_or_else(|| !self.onceward.known_policies.is_rate(&item.policy));
             if item.is_leased {
-                leased.push(item.limit().cost(if is_refunded { 0 } else { cost_of(&item.policy, item.cost) }));
-            } else if is_refunded {
-                calls.push((REFUND, refund_body(item.limit().cost(item.cost), &self.id)));
+                let is_free = refunds == Refunds::AllQuotas && may_be_quota();
+                let cost = if is_free { 0 } else { cost_of(&item.policy, item.cost) };
+                leased.push(ChargedItem { cost, ..item.clone() });
+            } else if refunds != Refunds::Nothing && may_be_quota() {
+                let (routing_key, body) = refund_body(item.limit().cost(item.cost), &self.id);
+                calls.push(Settlement { path: REFUND, routing_key, body, items: vec![item.clone()] });
             }
         }
-        calls.extend((!leased.is_empty()).then(|| (SETTLE, lease_body(&leased, &self.id, None))));
-        calls.into_iter().map(|(path, (routing_key, body))| Settlement { path, routing_key, body }).collect()
+        if !leased.is_empty() {
+            let limits: Vec<_> = leased.iter().map(|item| item.limit().cost(item.cost)).collect();
+            let (routing_key, body) = lease_body(&limits, &self.id, None);
+            calls.push(Settlement { path: SETTLE, routing_key, body, items: leased });
+        }
+        calls
     }
 }
 
 impl Drop for Charges {
     fn drop(&mut self) {
         if !self.items.is_empty() {
-            drop(self.settle(&|_, _| 0, true, Duration::ZERO));
+            drop(self.settle(&|_, _| 0, Refunds::AllQuotas, Duration::ZERO));
         }
     }
 }
@@ -231,37 +233,41 @@ async fn renew_periodically(
     }
 }
 
-impl Default for UnconfirmedQueue {
-    fn default() -> UnconfirmedQueue {
-        let [queued, running] = [UNCONFIRMED_QUEUED_MAX, UNCONFIRMED_RUNNING_MAX].map(Semaphore::new);
-        UnconfirmedQueue { queued, running }
-    }
-}
-
 impl Settlement {
     async fn send(&self, onceward: &Onceward) -> Result<Answer, Error> {
         onceward.call(&ApiCall::post(&self.routing_key, self.path, &self.body)).await
     }
 
     async fn send_confirmed(self, onceward: Onceward) -> Result<(), Error> {
-        let answer = self.send(&onceward).await.and_then(|answer| answer.expect(&[200]));
+        let tries = async {
+            // The first turn doesn't queue, because a response waits for it.
+            match self.send(&onceward).await {
+                Err(Error::Unavailable(_)) => onceward.tasks.results.retry(|| self.send(&onceward)).await,
+                answer => answer,
+            }
+        };
+        let answer = onceward.until_shutdown(tries).await.and_then(|answer| answer.expect(&[200]));
         let failure =
             if self.path == REFUND { "a quota was not refunded" } else { "the lease of a limit was not settled" };
-        answer.map(drop).inspect_err(|error| error!(%error, "{failure}"))
+        answer.map(drop).inspect_err(|error| {
+            for ChargedItem { policy, key, cost, .. } in &self.items {
+                error!(policy, key, cost, %error, "{failure}");
+            }
+        })
     }
 
+    /// Reports no failure, because there may be nothing to give back.
     async fn send_unconfirmed(self, onceward: Onceward) {
-        let UnconfirmedQueue { queued, running } = &*onceward.unconfirmed;
-        let Ok(_queued) = queued.try_acquire() else { return };
-        let send = async || {
-            let _running = timeout(BACKGROUND_RETRY_MAX, running.acquire()).await.ok()?;
-            self.send(&onceward).await.ok()
+        let send = || onceward.tasks.releases.retry(|| self.send(&onceward));
+        let tries = async {
+            // A try of the check may still be in flight, so send this once more after it has timed out. Such a try
+            // takes nothing after a settlement, but is charged again after a refund.
+            if send().await?.status == 404 || self.path == REFUND {
+                sleep(TRY_TIMEOUT).await;
+                send().await?;
+            }
+            Ok(())
         };
-        // A try of the check may still be in flight, so send this once more after it has timed out. Such a try takes
-        // nothing after a settlement, but is charged again after a refund.
-        if send().await.is_some_and(|answer| answer.status == 404 || self.path == REFUND) {
-            sleep(TRY_TIMEOUT).await;
-            send().await;
-        }
+        let _ = onceward.until_shutdown(tries).await;
     }
 }

@@ -16,6 +16,7 @@ mod multipart;
 mod once;
 mod plans;
 mod reservation;
+mod retries;
 mod send_once;
 mod tasks;
 #[cfg(any(test, feature = "testing"))]
@@ -65,7 +66,6 @@ pub struct Onceward {
     leaders: Arc<Mutex<LeaderCache>>,
     /// When a proxy or a mock last rejected a completion with a raw response body.
     raw_refused_at: Arc<Mutex<Option<Instant>>>,
-    unconfirmed: Arc<charges::UnconfirmedQueue>,
     known_policies: KnownPolicies,
     #[cfg(feature = "axum")]
     proxies: middleware::Proxies,
@@ -73,7 +73,7 @@ pub struct Onceward {
     rate_claims: Arc<middleware::RateClaims>,
     #[cfg(feature = "axum")]
     on_fail_open: Option<middleware::FailOpenHook>,
-    tasks: tasks::TaskTracker,
+    tasks: Arc<tasks::Tasks>,
 }
 
 /// Shows no token and no password.
@@ -128,7 +128,6 @@ impl Onceward {
             deadline: Duration::from_secs(5),
             leaders: Arc::default(),
             raw_refused_at: Arc::default(),
-            unconfirmed: Arc::default(),
             known_policies,
             #[cfg(feature = "axum")]
             proxies: middleware::Proxies::from_environment()?,

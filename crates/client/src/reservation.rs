@@ -4,18 +4,27 @@ use std::{
     collections::HashMap,
     fmt,
     sync::{Arc, Mutex, MutexGuard},
+    thread,
     time::Duration,
 };
 
 use tracing::warn;
 
 use crate::{
-    Decision, Error, Limit, Onceward, calls::ApiCall, charges::Charges, limits::check_body, lock, transport::CHECK,
+    Decision, Error, Limit, Onceward,
+    calls::ApiCall,
+    charges::{Charges, Refunds},
+    limits::check_body,
+    lock,
+    transport::CHECK,
 };
 
-const COST_MAX: u64 = 1_000_000_000_000;
+pub(crate) const COST_MAX: u64 = 1_000_000_000_000;
 
 /// A guard that holds slots and estimated costs. It settles them in the background when it is dropped.
+///
+/// Work that fails without a cost pays nothing. The guard notices a panic, and an error in [`Reservation::run`]. It can't
+/// tell any other error, such as one that `?` returns past it, from a success or a cancellation. Those pay the estimate.
 #[must_use = "a reservation is settled when it is dropped"]
 pub struct Reservation {
     charges: Charges,
@@ -98,20 +107,34 @@ impl Reservation {
         &self.cost
     }
 
-    /// Settles the reservation and waits for that, so that the next call finds the slots free. After
-    /// [`Error::Unavailable`], a background task keeps retrying for a minute.
-    pub async fn settle(mut self) -> Result<(), Error> {
-        self.start_settlement().await
+    /// Runs work, settles the reservation, and returns the work's result. If the work returns an error without having set
+    /// a cost, it pays nothing. A settlement that fails is only logged.
+    pub async fn run<T, E, F>(mut self, work: impl FnOnce(Cost) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let result = work(self.cost.clone()).await;
+        let _ = self.start_settlement(result.is_err()).await;
+        result
     }
 
-    fn start_settlement(&mut self) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.charges.settle(&|policy, estimate| self.cost.settle(policy).unwrap_or(estimate), false, self.deadline)
+    /// Settles the reservation and waits for that, so that the next call finds the slots free. After
+    /// [`Error::Unavailable`], a background task keeps retrying until [`Onceward::shutdown`].
+    pub async fn settle(mut self) -> Result<(), Error> {
+        self.start_settlement(false).await
+    }
+
+    fn start_settlement(&mut self, has_failed: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+        let refunds = if has_failed && !self.cost.is_any_set() { Refunds::FinalQuotas } else { Refunds::Nothing };
+        let cost_of =
+            |policy: &str, estimate| self.cost.settle(policy).unwrap_or(if has_failed { 0 } else { estimate });
+        self.charges.settle(&cost_of, refunds, self.deadline)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        drop(self.start_settlement());
+        drop(self.start_settlement(thread::panicking()));
     }
 }
 
@@ -139,6 +162,11 @@ impl Cost {
         let mut amounts = self.lock_costs();
         amounts.is_settled = true;
         amounts.by_policy.get(policy).copied().flatten().or(amounts.default_cost)
+    }
+
+    fn is_any_set(&self) -> bool {
+        let amounts = self.lock_costs();
+        amounts.default_cost.is_some() || amounts.by_policy.values().any(Option::is_some)
     }
 
     /// Returns whether a policy has no cost yet, and another handle may still set it.

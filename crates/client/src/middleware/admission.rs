@@ -22,7 +22,11 @@ use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 
 use super::{InnerService, RateLimit, call_inner};
-use crate::{Cost, Error, charges::Charges, lock};
+use crate::{
+    Cost, Error,
+    charges::{Charges, Refunds},
+    lock,
+};
 
 /// How often the settlement after a disconnect looks whether the handler has set its cost.
 const COST_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -182,5 +186,11 @@ fn start_settlement(
             None => 0,
         }
     };
-    charges.settle(&cost_of, is_waived, *timeout)
+    let refunds = match status.map(|status| status.as_u16()) {
+        _ if is_waived => Refunds::AllQuotas,
+        // The app doesn't know the caller, has refused it by a limit, or has failed. With `counts`, no cost is final.
+        Some(401 | 429 | 500..) => Refunds::FinalQuotas,
+        _ => Refunds::Nothing,
+    };
+    charges.settle(&cost_of, refunds, *timeout)
 }

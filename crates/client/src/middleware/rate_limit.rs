@@ -23,7 +23,7 @@ use super::{
     problem::Problem,
     rate_claims::{LayerIdentity, how_to_scope},
 };
-use crate::{Cost, Decision, Limit, Onceward, limits::is_inline_rate, multipart::digest};
+use crate::{Cost, Decision, Limit, Onceward, limits::is_inline_rate, multipart::digest, reservation::COST_MAX};
 
 /// The longest key of a bucket. A longer one is replaced by its hash.
 const KEY_BYTES_MAX: usize = 512;
@@ -183,7 +183,7 @@ impl RateLimit {
     }
 
     /// Charges tokens only for responses with these statuses. Every request takes its tokens first, and any other
-    /// status refunds them.
+    /// status refunds them. By default, a rate counts all statuses, and a quota all but 401, 429 and 5xx.
     pub fn counts(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
         RateLimit { counts: Some(statuses.into_iter().collect()), ..self.changed() }
     }
@@ -343,7 +343,8 @@ impl RateLimit {
         let mut limits = Vec::with_capacity(costs.len());
         for (policy, cost, reserve) in costs {
             let plan = plan.as_deref().filter(|_| !is_inline_rate(policy));
-            limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
+            // A node takes a greater cost for a mistake, but it is only one more that can never fit.
+            limits.push(Limit::new(policy, &key).cost(cost.min(COST_MAX)).plan(plan).reserve(reserve));
         }
         let lease = limits.iter().any(|limit| limit.reserve).then(|| self.lease.unwrap_or(LEASE_DEFAULT));
         self.checker.check(self, &limits, lease).await

@@ -141,13 +141,22 @@ impl FakeLimits {
         result
     }
 
-    /// Creates or replaces a policy. The keys of a token bucket keep their remaining tokens.
+    /// Creates or replaces a policy. The keys of a token bucket keep their remaining tokens. A write without
+    /// `overrides` keeps the blocks of keys.
     pub(super) fn put_policy(&mut self, policies: &mut FakePolicies, policy: &str, spec: &Value) -> FakeResponse {
         let bucket = |policies: &FakePolicies, name: &BucketId| {
             policies.resolve_bucket(&json!({ "policy": policy, "key": name.1 }))
         };
         let used = self.used.iter_mut().filter(|(name, used)| name.0 == policy && **used > 0);
         let before: Vec<_> = used.map(|(name, used)| (bucket(policies, name), used)).collect();
+        let mut spec = spec.clone();
+        if let Some(old) = policies.specs.get(policy).and_then(|old| old["overrides"].as_object())
+            && spec["overrides"].is_null()
+        {
+            for (key, block) in old.iter().filter(|(_, limit)| *limit == "deny") {
+                spec["overrides"][key] = block.clone();
+            }
+        }
         let status = policies.specs.insert(policy.to_owned(), spec.clone()).map_or(201, |_| 200);
         for (old, used) in before {
             let new = bucket(policies, &old.name);
@@ -155,7 +164,7 @@ impl FakeLimits {
                 *used = used.saturating_add(new).saturating_sub(old);
             }
         }
-        (status, spec.clone())
+        (status, spec)
     }
 
     fn extend_or_settle_lease(&mut self, policies: &FakePolicies, body: &Value, settles: bool) -> FakeResponse {
@@ -259,7 +268,7 @@ impl FakeLimits {
             result["denied_by"] = "usage".into();
         } else if let Some(cost) = refused {
             // A limit of 0 simulates an empty bucket, so it still has a retry time.
-            let ever_passes = bucket.limit.is_some_and(|limit| cost <= limit || limit == 0 || bucket.is_refused);
+            let ever_passes = bucket.limit.is_some_and(|limit| cost <= limit || limit == 0);
             result["retry_after_ms"] = ever_passes.then_some(1_000).into();
             result["reason"] = bucket.limit.map_or("no_plan", |_| kind).into();
             if tells_more && ever_passes {

@@ -23,9 +23,6 @@ pub(super) struct ResolvedBucket {
     pub plan: Option<String>,
     pub is_exempt: bool,
     pub assignment: Option<Value>,
-    /// Whether a real node would reject the cost as invalid. It does so if the cost is above the limit and the policy
-    /// has no plans or billing.
-    pub is_refused: bool,
     pub is_shadow: bool,
     /// The `on_unavailable` that the result of a check states: `deny` or `allow`.
     pub on_unavailable: Option<&'static str>,
@@ -52,27 +49,14 @@ impl FakePolicies {
         let fits = |it: &Value| str_or_empty(it).strip_suffix('*').map_or(it == key, |start| key.starts_with(start));
         let is_exempt = own.is_none_or(|own| own != "deny") && array_or_empty(&spec["exempt"]).iter().any(fits);
         let algorithm = spec["algorithm"].as_str().unwrap_or("token_bucket").to_owned();
-        let is_plain = ["plans", "keep_periods", "overage"].iter().all(|field| spec[field].is_null());
         let (is_shadow, ban_ms) = (spec["shadow"] == true, u64_or_zero(&spec["ban_ms"]));
-        let is_refused = is_plain && !is_exempt && !is_shadow && limit > Some(0) && item["cost"].as_u64() > limit;
         let denies_by_default = matches!(algorithm.as_str(), "calendar" | "concurrency");
         let on_unavailable = match spec["on_unavailable"].as_str() {
             _ if is_shadow => None,
             Some("allow") => Some("allow"),
             given => given.map_or(denies_by_default, |it| it == "deny").then_some("deny"),
         };
-        ResolvedBucket {
-            name,
-            algorithm,
-            limit,
-            plan,
-            is_exempt,
-            assignment,
-            is_refused,
-            is_shadow,
-            on_unavailable,
-            ban_ms,
-        }
+        ResolvedBucket { name, algorithm, limit, plan, is_exempt, assignment, is_shadow, on_unavailable, ban_ms }
     }
 
     pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> FakeResponse {

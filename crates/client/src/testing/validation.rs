@@ -33,7 +33,6 @@ pub(super) fn find_broken_rule(state: &FakeState, method: &str, path: &[&str], b
                     items.iter().all(|it| is_null_or_in_range(&it["cost"], u64::from(!is_peek), 1_000_000_000_000)),
                     "a cost is 1 to 10^12",
                 ),
-                (items.iter().all(|it| !state.policies.resolve_bucket(it).is_refused), "a cost is at most the limit"),
                 (is_valid_text(&body["request_id"], 64), "a request_id has 1 to 64 bytes"),
                 (is_valid_text(&body["retry_id"], 64), "a retry_id has 1 to 64 bytes"),
                 (body["request_id"].is_null() || body["retry_id"].is_null(), "a check has a request_id or a retry_id"),

@@ -2,10 +2,10 @@
 
 use std::{
     io::{self, Write},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
-use tracing::subscriber::{DefaultGuard, set_default};
+use tracing::subscriber::{DefaultGuard, set_default, set_global_default};
 
 #[derive(Clone, Default)]
 pub struct CapturedLog(pub Arc<Mutex<Vec<u8>>>);
@@ -25,6 +25,18 @@ impl CapturedLog {
         let log = CapturedLog::default();
         let writer = log.clone();
         (log, set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish()))
+    }
+
+    /// Returns the log of all threads without one of their own, such as the client's. All tests of a process share it.
+    pub fn for_the_process() -> &'static CapturedLog {
+        static LOG: OnceLock<CapturedLog> = OnceLock::new();
+        LOG.get_or_init(|| {
+            let log = CapturedLog::default();
+            let writer = log.clone();
+            let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
+            set_global_default(subscriber).unwrap();
+            log
+        })
     }
 
     pub fn lines_with(&self, text: &str) -> Vec<String> {

@@ -13,6 +13,7 @@ mod mock;
 mod options;
 mod outages;
 mod proxies;
+mod results;
 mod tokens;
 mod warnings;
 mod work;

@@ -12,7 +12,9 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use onceward_client::{Assign, Credits, Error, InvalidCost, Limit, Onceward, ReserveError, middleware::RateLimit};
+use onceward_client::{
+    Assign, Cost, Credits, Error, InvalidCost, Limit, Onceward, ReserveError, middleware::RateLimit,
+};
 use onceward_tests::client::ApiClient;
 use serde_json::{Value, json};
 
@@ -47,12 +49,15 @@ fn limits(key: &str) -> [Limit<'_>; 2] {
     [Limit::new("slots", key), Limit::new("tokens", key).cost(100)]
 }
 
-async fn readme_reservation_example_works(onceward: &Onceward) -> Result<(), Box<dyn std::error::Error>> {
-    let generate = async || 1_230;
+async fn readme_reservation_example_works(onceward: &Onceward) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    use std::error::Error;
+    let generate = async || "1230".parse::<u64>();
     let limits = [Limit::new("slots", "alice"), Limit::new("tokens", "alice").cost(4_000)];
     let reservation = onceward.reserve(&limits, Duration::from_secs(30)).await?;
-    reservation.cost().set(generate().await)?;
-    reservation.settle().await?;
+    let work = async |cost: Cost| Ok::<_, Box<dyn Error + Send + Sync>>(cost.set(generate().await?)?);
+    reservation.run(work).await?;
+    let failed = onceward.reserve(&[limits[0], limits[1].cost(100)], HOUR).await?.run(async |_| Err::<(), _>("down"));
+    assert_eq!(failed.await, Err("down"));
     assert_eq!(state(onceward, "alice").await, (0, 1_230));
     Ok(())
 }
