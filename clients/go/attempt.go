@@ -190,6 +190,9 @@ func (a *Attempt) finish(response storedResponse) *problem {
 	if frees {
 		a.held.abandon()
 	} else if _, err := a.held.finish(outcome{response, directives.events}); err != nil {
+		if a.held.tx == nil {
+			chargeAs(a.held.ctx, response.Status)
+		}
 		return a.problemOfCompletion(err)
 	}
 	return instead

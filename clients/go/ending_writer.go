@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+
+	"onceward/internal/router"
 )
 
 // An endingWriter passes a response on, but calls beforeEnd before the client can have all of it. Such a client may
@@ -20,6 +22,8 @@ type endingWriter struct {
 	request *http.Request
 	// beforeEnd is called once.
 	beforeEnd func()
+	// onlyRefunds is true if the status only decides whether plain quotas are refunded.
+	onlyRefunds bool
 
 	status int
 	// remaining is the number of bytes after which the client has the whole response, or negative if only its end tells.
@@ -35,7 +39,7 @@ type endingWriter struct {
 // serveAndSettle runs a handler, and calls settle even if it panics. The status is 0 if it is unknown.
 func (l *limiter) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, hasFailedBeforeBody bool)) {
 	hasFailed := false
-	ending := &endingWriter{ResponseWriter: w, request: r}
+	ending := &endingWriter{ResponseWriter: w, request: r, onlyRefunds: !l.hasLease() && l.Resets == nil}
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
@@ -90,6 +94,18 @@ func (w *endingWriter) noteStatus(status int) {
 		w.remaining = 0
 	} else if w.remaining = length; err != nil {
 		w.remaining = -1
+	}
+}
+
+// ErrorNoter serves [router.ErrorNoter].
+func (w *endingWriter) ErrorNoter(own http.ResponseWriter) func(status int) {
+	outer := router.ErrorNoter(w.ResponseWriter, own)
+	if outer == nil || !w.onlyRefunds {
+		return nil
+	}
+	return func(status int) {
+		w.noteStatus(status)
+		outer(status)
 	}
 }
 

@@ -63,6 +63,8 @@ type admission struct {
 	outer *admission
 	// isWaived is true if later middleware has kept the request from its handler.
 	isWaived atomic.Bool
+	// handlerStatus is set if later middleware has replaced the handler's response.
+	handlerStatus atomic.Int64
 }
 
 type admissionKey struct{}
@@ -72,6 +74,14 @@ type admissionKey struct{}
 func waive(ctx context.Context) {
 	for a, _ := ctx.Value(admissionKey{}).(*admission); a != nil; a = a.outer {
 		a.isWaived.Store(true)
+	}
+}
+
+// chargeAs notes the status of a handler whose response is replaced because it isn't stored yet. The retry is a replay, which
+// is free, so this request must pay for the work.
+func chargeAs(ctx context.Context, status int) {
+	for a, _ := ctx.Value(admissionKey{}).(*admission); a != nil; a = a.outer {
+		a.handlerStatus.Store(int64(status))
 	}
 }
 
@@ -283,6 +293,7 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 
 // end resets the key or settles the charges. status is 0 if it is unknown, as when the client has left before it.
 func (a *admission) end(status int, hasFailedBeforeBody bool) {
+	status = cmp.Or(int(a.handlerStatus.Load()), status)
 	if slices.Contains(a.Resets, status) {
 		a.reset()
 	} else if a.counted != nil && !a.isCounted(status) {

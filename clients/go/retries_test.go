@@ -80,6 +80,17 @@ func leaveResults(client *onceward.Client) {
 	metered(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) })).ServeHTTP(httptest.NewRecorder(), post("/", ""))
 }
 
+func TestWorkIsChargedAlthoughItsResponseIsNotStoredYet(t *testing.T) {
+	inOutage(t, func(t *testing.T, client *onceward.Client, node *mockNode, _ *logs) {
+		metered := client.RateLimit(onceward.RateLimitOptions{Limits: []string{"calls"}, Key: ann})
+		keyed := client.Idempotency(onceward.IdempotencyOptions{Account: ann})
+		w, request := httptest.NewRecorder(), post("/", "")
+		request.Header.Set("Idempotency-Key", "k")
+		metered(keyed(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(201) }))).ServeHTTP(w, request)
+		same(t, []any{504, []string{"complete"}, nil}, w.Code, node.comeBack(), client.Shutdown(ctx))
+	})
+}
+
 func TestKnownResultsOutlastAnOutageOfAnHour(t *testing.T) {
 	inOutage(t, func(t *testing.T, client *onceward.Client, node *mockNode, log *logs) {
 		leaveResults(client)

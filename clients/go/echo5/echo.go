@@ -4,8 +4,8 @@ package oncewardecho
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
-	"reflect"
 
 	"github.com/labstack/echo/v5"
 
@@ -30,27 +30,29 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 		return func(c *echo.Context) (err error) {
 			request, response := c.Request(), c.Response()
 			copied := request.WithContext(router.WithAddress(context.WithValue(request.Context(), contextKey{}, c), clientAddress))
-			isWatched := false
+			mustRespond := false
 			defer func() {
 				// net/http removes only the uploads of the original request.
 				request.MultipartForm = cmp.Or(request.MultipartForm, c.Request().MultipartForm, copied.MultipartForm)
-				if isWatched {
+				if c.SetResponse(response); mustRespond {
 					c.SetRequest(request)
-					c.SetResponse(response)
 				}
 			}()
 			middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if c.SetRequest(r); reflect.ValueOf(w).Comparable() && w == response {
-					// The middleware doesn't watch the response, so the request and an error are left to outer middleware.
+				// With plain rates and quotas, the request and an error are left to outer middleware.
+				if c.SetRequest(r); router.IsOwn(w, response) {
 					err = next(c)
 					return
 				}
-				isWatched = true
+				noteError := router.ErrorNoter(w, response)
+				mustRespond = noteError == nil
 				inner := echo.NewResponse(w, c.Logger())
 				c.SetResponse(inner)
-				if err = next(c); err != nil && !inner.Committed {
+				if err = next(c); err != nil && !inner.Committed && mustRespond {
 					c.Echo().HTTPErrorHandler(c, err)
-				} else if attempt := onceward.AttemptOf(r.Context()); err != nil && attempt != nil && inner.Status < 300 {
+				} else if err != nil && !inner.Committed {
+					noteError(statusOf(err))
+				} else if attempt := onceward.AttemptOf(r.Context()); err != nil && attempt != nil && mustRespond && inner.Status < 300 {
 					// The handler has failed in the middle of a success.
 					attempt.Fail(err)
 				}
@@ -58,6 +60,13 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 			return err
 		}
 	}
+}
+
+func statusOf(err error) int {
+	if known := echo.HTTPStatusCoder(nil); errors.As(err, &known) {
+		return cmp.Or(known.StatusCode(), http.StatusInternalServerError)
+	}
+	return http.StatusInternalServerError
 }
 
 // clientAddress returns what the app's IPExtractor finds, or "" if it has none. Without one, anybody may be able to forge RealIP.

@@ -3019,7 +3019,7 @@ var waitMsOf = /* @__PURE__ */ __name((nodes) => Math.min(Math.max(nodes.deadlin
 var known = /* @__PURE__ */ new WeakMap();
 var confirmedIdentity = /* @__PURE__ */ __name((nodes) => known.get(nodes)?.confirmed ?? "", "confirmedIdentity");
 async function checkIdentity(table, identity) {
-  const own = known.get(table.nodes) ?? { confirmed: "", checks: /* @__PURE__ */ new Map() };
+  const own = known.get(table.nodes) ?? { confirmed: "", checks: /* @__PURE__ */ new Map(), refused: "" };
   known.set(table.nodes, own);
   const isOther = own.checks.get(identity) ?? new Promise((resolve) => {
     const hasOtherName = typeof table.database !== "function" && !identity.startsWith(own.confirmed.slice(0, 32));

@@ -13,7 +13,7 @@ const waitMsOf = (nodes) => Math.min(Math.max(nodes.deadlineMs / 10, 500), 60_00
 /**
  * Each client's identity that its pool has last reported, the checks that have confirmed an identity or are running, and the last
  * identity that was refused.
- * @type {WeakMap<Nodes, { confirmed: string, checks: Map<string, Promise<boolean>>, refused?: string }>}
+ * @type {WeakMap<Nodes, { confirmed: string, checks: Map<string, Promise<boolean>>, refused: string }>}
  */
 const known = new WeakMap();
 
@@ -27,7 +27,7 @@ export const confirmedIdentity = (nodes) => known.get(nodes)?.confirmed ?? "";
  * @returns {Promise<void>}
  */
 export async function checkIdentity(table, identity) {
-  const own = known.get(table.nodes) ?? { confirmed: "", checks: new Map() };
+  const own = known.get(table.nodes) ?? { confirmed: "", checks: new Map(), refused: "" };
   known.set(table.nodes, own);
   const isOther = own.checks.get(identity) ?? new Promise((resolve) => {
     // A function may lead each tenant to a database of its own.

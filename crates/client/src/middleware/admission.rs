@@ -68,6 +68,12 @@ pub(super) fn waive_charges(admissions: &[Arc<Admission>]) {
     admissions.iter().for_each(|admission| admission.is_waived.store(true, Relaxed));
 }
 
+/// Records the status of a handler whose response is replaced because it isn't stored yet. The retry is a replay, which is
+/// free, so this request must pay for the work.
+pub(super) fn charge_as(admissions: &[Arc<Admission>], status: StatusCode) {
+    admissions.iter().for_each(|admission| _ = admission.status.set(status));
+}
+
 impl Admission {
     pub(super) fn new(limit: Arc<RateLimit>, charges: Charges, cost: Cost) -> Arc<Admission> {
         let (charges, status, is_waived) = (Mutex::new(Some(charges)), OnceLock::new(), AtomicBool::new(false));
@@ -86,12 +92,12 @@ impl Admission {
                 resume_unwind(panic)
             }
         };
-        let status = self.status.get_or_init(|| head.status).as_u16();
+        self.status.get_or_init(|| head.status);
         let declared_length =
             head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let length = declared_length.or(body.size_hint().exact());
         let has_lease = lock(&self.charges).as_ref().is_some_and(Charges::has_lease);
-        if !has_lease || is_head || length == Some(0) || matches!(status, 100..200 | 204 | 304) {
+        if !has_lease || is_head || length == Some(0) || matches!(head.status.as_u16(), 100..200 | 204 | 304) {
             let _ = self.settle().await;
             return Response::from_parts(head, body);
         }

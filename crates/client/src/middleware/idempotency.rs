@@ -22,7 +22,7 @@ use tracing::{error, warn};
 
 use super::{
     InnerService, RequestFn,
-    admission::{Admission, request_admissions, waive_charges},
+    admission::{Admission, charge_as, request_admissions, waive_charges},
     body_state::BodyState,
     call_inner,
     events::PendingEvents,
@@ -443,7 +443,7 @@ impl Idempotency {
         if let Some(panic) = panic {
             resume_unwind(panic);
         }
-        finished.map(|()| response)
+        finished.inspect_err(|_| charge_as(outer, response.status())).map(|()| response)
     }
 
     /// Completes or frees the key. The client gets the handler's response only afterwards, so that no retry can get a

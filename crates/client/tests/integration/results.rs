@@ -109,3 +109,16 @@ async fn refused_event_is_logged_with_its_key_and_payload() {
     let line = format!(r#"account="{user}" key="201" event_type="order.paid" payload={{"order":17}}"#);
     assert_eq!(log.lines_with(&line).len(), 1, "{:#?}", log.lines_with(&user));
 }
+
+#[tokio::test]
+async fn work_is_charged_although_its_response_is_not_stored_yet() {
+    let (user, (node, onceward)) = (new_id(), start().await);
+    let recovery = async {
+        eventually("the request is settled", async || node.lock().unwrap().refused.contains("settle")).await;
+        node.lock().unwrap().is_up = true;
+    };
+    let impatient = onceward.clone().with_deadline(Duration::from_secs(2));
+    assert_eq!(tokio::join!(send(&impatient, &user, "201"), recovery).0, 504);
+    onceward.with_deadline(WAIT_MAX).shutdown().await;
+    assert_eq!(Vec::from_iter(&node.lock().unwrap().stored), ["complete", "settle"]);
+}

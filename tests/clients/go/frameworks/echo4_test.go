@@ -99,9 +99,12 @@ func TestAPlainLimitLeavesErrorsToEchosOuterMiddleware(t *testing.T) {
 	})
 	user := func(*http.Request) string { return with.user }
 	limited := with.client.RateLimit(onceward.RateLimitOptions{Limits: []string{"1/day"}, Key: user, Timeout: 30 * time.Second})
-	app.POST("/", func(c echo.Context) error {
+	fail := func(c echo.Context) error {
 		c.SetRequest(httptest.NewRequest("POST", "http://replaced/", nil))
 		return io.EOF
-	}, oncewardecho.Wrap(limited))
+	}
+	app.POST("/", fail, oncewardecho.Wrap(limited))
+	app.POST("/metered", fail, oncewardecho.Wrap(oneCallAMonth(t, with)))
+	expect(t, app, "/metered", "404", "404")
 	expect(t, app, "/", "404", "429")
 }
