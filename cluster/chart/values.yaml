@@ -35,6 +35,8 @@ configuration: null
 applyJob:
   # Deletes what the cluster has in the sections of `configuration`, and that doesn't list.
   prune: false
+  # Also makes the changes that are hazards.
+  force: false
   # The variables for references like ${STRIPE_SECRET}. Like [{ secretRef: { name: stripe } }].
   envFrom: []
   annotations: {}

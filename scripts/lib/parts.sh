@@ -17,7 +17,7 @@ SLOW='test(/^(clients::(bills|scenarios|packages::the_client_for|receipts::every
   | test(/^(damage::(a_damaged_table|a_wrong_bit|recover_takes)|gate_clients::the_(export|official_sdks_of_providers))/)
   | test(/^healing::a_node_heals_itself_whether/)
   | test(/model::|configuration::outages|a_month_is_closed|with_the_app_down|the_space_of_expired|needs_only_the_keyboard/)
-  | test(/a_job_sends_all|all_nodes_ten_times|restore_obeys_its_rate_limit|a_node_that_is_given_more/)'
+  | test(/a_job_sends_all|responses_outlast_75|paid_api_guide_settles|all_nodes_ten_times|restore_obeys_its_rate_limit|a_node_that_is_given_more/)'
 
 # A test belongs to the first part in PARTS whose set has it, so each test runs exactly once.
 declare -A TESTS=(

@@ -85,8 +85,10 @@ impl Node {
         self.environment.remove(name);
     }
 
+    /// Founds the cluster. Only this command gets a key, so that a test with API tokens can choose its own, or have none.
     pub fn init(&self) {
-        let output = self.command("init").output().expect("the binary can be run");
+        let key = "--set=webhooks.keys=[{ id = 1, secret = \"this key encrypts nothing at all\" }]";
+        let output = self.command("init").arg(key).output().expect("the binary can be run");
         assert!(output.status.success(), "init of node {} failed: {output:?}", self.id);
     }
 

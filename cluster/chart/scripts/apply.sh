@@ -6,4 +6,5 @@ until survey; do
   sleep 2
 done
 exec onceward apply --file /etc/onceward/configuration/onceward.yaml --url "$ONCEWARD_URL" \
-  --url "http://$(host 1):4001" --url "http://$(host 2):4001" --url "http://$(host 3):4001" ${PRUNE:+--prune}
+  --url "http://$(host 1):4001" --url "http://$(host 2):4001" --url "http://$(host 3):4001" \
+  ${PRUNE:+--prune} ${FORCE:+--force}

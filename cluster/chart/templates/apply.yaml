@@ -34,6 +34,7 @@ spec:
         - name: apply
           {{- include "onceward.container" (list . "apply.sh") | nindent 10 }}
             - { name: PRUNE, value: {{ $job.prune | default false | ternary "yes" "" | quote }} }
+            - { name: FORCE, value: {{ $job.force | default false | ternary "yes" "" | quote }} }
           envFrom: {{ $job.envFrom | default list | toJson }}
           volumeMounts:
             - { name: configuration, mountPath: /etc/onceward/configuration, readOnly: true }

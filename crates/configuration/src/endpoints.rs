@@ -79,7 +79,7 @@ pub async fn compare(
         }
         report.ok_or_record_errors(
             &at,
-            endpoint::check_and_encrypt(services, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await,
+            endpoint::check_and_encrypt(services, &ResourceOwner(OWNER), (&mut wanted.spec, None), deadline()).await,
         )?;
         let before = stored.get(&name).map(|endpoint| &endpoint.spec);
         report
@@ -88,11 +88,9 @@ pub async fn compare(
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = load_settings(services, endpoint, wanted.secret.is_some(), deadline()).await?;
-            // The webhook URL of a chat service is itself a credential, so it is masked.
-            let hides_url = [&before, &wanted].iter().any(|it| it.spec.has_secret_path());
             fields = Some(changed_fields(
-                &comparable_settings(services, &before, hides_url)?,
-                &comparable_settings(services, &wanted, hides_url)?,
+                &comparable_settings(services, &before)?,
+                &comparable_settings(services, &wanted)?,
             ));
         }
         report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { id, ..change }));
@@ -143,7 +141,6 @@ async fn load_settings(
 fn comparable_settings(
     services: &Services,
     ParsedEndpoint { spec, headers, secret: key, .. }: &ParsedEndpoint,
-    hides_url: bool,
 ) -> Result<Value, Problem> {
     let mut spec = spec.clone();
     decrypt_secret_path(services, &mut spec);
@@ -152,7 +149,8 @@ fn comparable_settings(
         options["oauth"]["clientSecret"] = secret_placeholder(&decrypt_client_secret(services, sealed)?);
     }
     Ok(json!({
-        "url": if hides_url { secret_placeholder(spec.url.as_bytes()) } else { json!(spec.url) },
+        // A URL's path may be a secret.
+        "url": secret_placeholder(spec.url.as_bytes()),
         "description": spec.description,
         "eventTypes": spec.event_types.as_ref().map(|types| types.iter().map(Name::as_str).collect::<Value>()),
         "secret": key.as_ref().map(|key| secret_placeholder(&key.key)),

@@ -8,7 +8,9 @@ use onceward_http::{
     json::{RawObject, truncate_for_error},
     problem::Problem,
 };
-use onceward_services::{Services, bounds::POLICY_BODY_BYTES_MAX, hazards, lost_counts, policies, policy_warnings};
+use onceward_services::{
+    Services, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, hazards, lost_counts, policies, policy_warnings,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -56,8 +58,12 @@ pub async fn compare(
     for (name, entry) in listed.unwrap_or_default() {
         let at = SECTION.entry_path(&name);
         let stored = before.iter().find(|stored| stored.name.as_str() == name);
+        let restored = match &entry {
+            Some(entry) if stored.is_none() => find_deleted(services, &name, entry, deadline()).await?,
+            _ => None,
+        };
         let policy = entry
-            .map(|entry| report.ok_or_record_errors(&at, parse_entry(&name, stored, &entry)))
+            .map(|entry| report.ok_or_record_errors(&at, parse_entry(&name, stored.or(restored.as_ref()), &entry)))
             .transpose()?
             .flatten();
         let Some(policy) = policy else {
@@ -73,11 +79,15 @@ pub async fn compare(
             fields
         });
         let loses = stored.and_then(|stored| check_lost_counts(report, &at, &stored.spec, &policy.spec));
-        report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { loses, ..change }));
+        let (change, restores) =
+            (Change::create_or_update(SECTION, &name, fields), restored.map(|it| it.created_revision));
+        report.writes.extend(change.map(|change| Change { loses, restores, ..change }));
         report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
         report.warn(&at, policy_warnings::denied_exemption_warning(services, &policy).await);
         report.warn(&at, stored.into_iter().flat_map(|stored| lifted_deny_warnings(&stored.spec, &policy.spec)));
-        report.record_hazards(&at, hazards::of_keys(services, stored, &policy, deadline()).await?);
+        if restores.is_none() {
+            report.record_hazards(&at, hazards::of_keys(services, stored, &policy, deadline()).await?);
+        }
         new += usize::from(stored.is_none());
         after.push(policy);
     }
@@ -98,6 +108,18 @@ pub async fn warn_of_unsubscribed_events(
             policy_warnings::unsubscribed_event_warnings(services, &policy.spec, planned).await,
         );
     }
+}
+
+/// Returns the policy that was deleted last under this name, if the entry has its settings, as when a prune is reverted.
+async fn find_deleted(
+    services: &Services,
+    name: &str,
+    entry: &RawObject,
+    deadline: Instant,
+) -> Result<Option<Policy>, Problem> {
+    let Ok(parsed) = PolicyName::parse(name) else { return Ok(None) };
+    let deleted = deleted_policies::last_deleted(services, &parsed, deadline).await?;
+    Ok(deleted.filter(|deleted| parse_entry(name, Some(deleted), entry).is_ok_and(|it| it.spec == deleted.spec)))
 }
 
 fn parse_entry(name: &str, stored: Option<&Policy>, entry: &RawObject) -> Result<Policy, Problem> {

@@ -92,6 +92,9 @@ pub struct Change {
     /// The id of an endpoint that exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// The id of a deleted policy with the same settings. Restore that one, instead of creating the policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u64>,
     /// What an update changes.
     pub fields: Vec<FieldChange>,
     /// What the change deletes besides the settings, in words.
@@ -113,7 +116,7 @@ impl Change {
 
     pub fn delete(section: Section, name: &str) -> Change {
         let (action, name) = (Action::Delete, name.to_owned());
-        Change { action, section, name, id: None, fields: Vec::new(), loses: None, owner: None }
+        Change { action, section, name, id: None, restores: None, fields: Vec::new(), loses: None, owner: None }
     }
 }
 
@@ -239,12 +242,13 @@ impl DiffReport {
             let wanted = claims.get(&(change.section, change.name.as_str())).copied().unwrap_or_default();
             change.owner = (wanted != owners.stored(change.section, &change.name)).then(|| wanted.to_owned());
         }
+        let mut hazards = Vec::new();
         for Change { section, name, .. } in self.writes.iter().filter(|it| it.action == Action::Update) {
             let owner = owners.stored(*section, name);
             if !owner.is_empty() && !claims.contains_key(&(*section, name.as_str())) {
                 let remedy = format!("rename it, or add `owner: {owner}` if this is their file");
                 let message = format!("overwrites an entry of the owner {owner:?}; {remedy}");
-                self.warnings.push(Warning { field: section.entry_path(name), message });
+                hazards.push((section.entry_path(name), message));
             }
         }
         let positions = BTreeMap::from_iter(self.writes.iter().map(|it| (it.section, it.name.clone())).zip(0..));
@@ -258,12 +262,11 @@ impl DiffReport {
                 let field = "owner".to_owned();
                 fields.push(FieldChange { field, before: before.map(Into::into), after: Some(wanted.into()) });
                 *owner = Some(wanted.to_owned());
-                self.warn(
-                    &section.entry_path(name),
-                    before.map(|other| format!("takes this entry from the owner {other:?}")),
-                );
+                let taking = before.map(|other| format!("takes this entry from the owner {other:?}"));
+                hazards.extend(taking.map(|hazard| (section.entry_path(name), hazard)));
             }
         }
+        hazards.into_iter().for_each(|(at, hazard)| self.record_hazards(&at, vec![hazard]));
     }
 
     pub fn finish(mut self) -> Result<DiffOut, Problem> {

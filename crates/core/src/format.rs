@@ -21,6 +21,20 @@ pub struct Format(pub u16);
 pub enum Capability {
     /// One command publishes several messages.
     MessageBatches,
+    /// A period in which nothing was charged isn't kept, and neither is that of an address that is no customer.
+    OnlyBilledPeriods,
+    /// Credits outlast the deletion of a policy that is no quota at the time.
+    CreditsOfDeletedRates,
+    /// A cost that can never fit is denied like any other, and is no error.
+    DenialsOfLargeCosts,
+    /// The report of a gate's refused event has its key and its payload.
+    PayloadsOfRefusedEvents,
+    /// A key that is freed while a restored cluster doubts unknown keys is remembered as free.
+    ReleasedKeys,
+    /// The path and query of every endpoint's URL are sealed.
+    AllPathsSealed,
+    /// The settings of a deleted policy can be read.
+    SettingsOfDeletedPolicies,
 }
 
 impl Capability {

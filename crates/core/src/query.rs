@@ -133,6 +133,10 @@ pub enum Query {
     OtherGenerations(limits::OtherGenerationsQuery),
     /// Lists banned keys on a data shard.
     Bans(limits::BansQuery),
+    /// Reads from the system shard the policy of this name that was deleted last, if it can still be restored.
+    LastDeletedPolicy {
+        name: PolicyName,
+    },
 }
 
 impl Query {
@@ -150,6 +154,7 @@ impl Query {
             | Query::Backups
             | Query::GateConfigHeader
             | Query::DeletedPolicies { .. }
+            | Query::LastDeletedPolicy { .. }
             | Query::Owners { .. }
             | Query::Gates { .. } => shard.is_system(),
             Query::SyncedRevision
@@ -182,6 +187,7 @@ impl Query {
             | Query::Purchases(_)
             | Query::PolicyDataSummary { .. }
             | Query::DeletedPolicies { .. }
+            | Query::LastDeletedPolicy { .. }
             | Query::Owners { .. }
             | Query::OtherGenerations(_)
             | Query::Bans(_)
@@ -335,6 +341,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
             Answer::PolicyDataSummary(PolicyDataSummary::scan(rows, policy.as_str())?)
         }
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
+        Query::LastDeletedPolicy { name } => Answer::Policy(system::last_deleted_policy(rows, name.as_str())?),
         Query::Owners { section } => Answer::Owners(system::read_owners(rows, section)?),
         Query::OtherGenerations(query) => Answer::OtherGenerations(query.answer(rows)?),
         // Use the stored clock, so that only a committed entry can close a quota period. With a later time, a charge

@@ -1,7 +1,11 @@
 //! The oldest storage format that each command or query requires. A node of an older format could not decode the
 //! request, so the router rejects it until the cluster's format has been upgraded.
 
-use crate::{command::Command, format::Format, query::Query};
+use crate::{
+    command::Command,
+    format::{Capability, Format},
+    query::Query,
+};
 
 impl Command {
     /// Returns the format that the cluster must have before the command is sent.
@@ -16,6 +20,9 @@ impl Command {
 impl Query {
     /// Returns the format that the cluster must have before the query is sent.
     pub fn required_format(&self) -> Format {
-        Format::FLOOR
+        match self {
+            Query::LastDeletedPolicy { .. } => Capability::SettingsOfDeletedPolicies.format(),
+            _ => Format::FLOOR,
+        }
     }
 }

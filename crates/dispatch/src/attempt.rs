@@ -308,7 +308,7 @@ impl DispatchContext {
                 };
                 webhooks::mask_secret_path(
                     &mut answered.body,
-                    decrypted.url.strip_prefix(&target.url).unwrap_or_default(),
+                    &decrypted.url[webhooks::origin(&decrypted.url).len()..],
                 );
                 (apply_chat_service_rules(answered, target.options.preset), true)
             }
@@ -353,7 +353,7 @@ impl DispatchContext {
             resends_requested: delivery.resends_requested,
             nonce: for_ids[..6].try_into().expect("six of eight bytes"),
             verdict,
-            response: stored_response(answered, started_wall_ms, target.url),
+            response: stored_response(answered, started_wall_ms, webhooks::public_url(&target.url)),
         };
         log_attempt(&outcome);
         if span.is_traced() {

@@ -24,8 +24,6 @@ pub const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// retries.
 pub const STORE_WAIT: Duration = Duration::from_secs(8);
 
-/// How long a gate retries a write whose outcome is unknown. By then, a shard that can elect a leader has done so.
-pub const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The deadline of a refund that has no request id. It is long because such a refund can't be retried, and so must not
 /// time out before its connection does.
 pub const REFUND_DEADLINE: Duration = Duration::from_secs(60);

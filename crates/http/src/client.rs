@@ -44,7 +44,7 @@ fn callers(settings: &HttpSettings, headers: &HeaderMap) -> impl Iterator<Item =
 /// Returns why [`client_address`] is probably the address of a proxy, which all of its clients would share.
 pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> Option<&'static str> {
     let why = match &settings.trusted_proxies {
-        None if is_private(peer) => {
+        None if is_private(peer) && !is_local_proxy(settings, peer, headers) => {
             "a proxy has forwarded this request, so list it in the node's http.trusted_proxies, or set that to [] if \
              there is none"
         }
@@ -55,6 +55,13 @@ pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers
         _ => return None,
     };
     [X_FORWARDED_FOR, FORWARDED, X_REAL_IP].iter().any(|name| headers.contains_key(name)).then_some(why)
+}
+
+/// Returns whether a proxy on this machine forwards for a client on this machine, as in development.
+fn is_local_proxy(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> bool {
+    peer.to_canonical().is_loopback()
+        && headers.contains_key(believed_header(settings))
+        && callers(settings, headers).all(|caller| caller.is_some_and(|caller| caller.is_loopback()))
 }
 
 /// Returns the doubt if the search for the client ends at a trusted proxy, or at a private address that forwards for
@@ -110,8 +117,8 @@ fn nearest_untrusted_address(
 /// `None` if any part of the element is malformed, because a client may influence the parts other than `for`.
 fn parse_forwarded_for(element: &str) -> Option<IpAddr> {
     let mut client = None;
-    for pair in element.split(';') {
-        let (name, value) = pair.trim().split_once('=')?;
+    for pair in element.split(';').map(str::trim).filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=')?;
         let value = match value.strip_prefix('"') {
             Some(quoted) => quoted.strip_suffix('"')?,
             None => value,

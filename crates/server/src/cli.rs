@@ -14,7 +14,7 @@ use clap_complete::Shell;
 use onceward_cli::local::LocalArgs;
 use onceward_core::cluster::NodeId;
 use onceward_settings as settings;
-use onceward_settings::{SettingOverride, Settings, SettingsSources};
+use onceward_settings::{Secret, SettingOverride, Settings, SettingsSources};
 use onceward_shard::{BootstrapError, InitializedCluster, OsEntropy, init_cluster};
 use onceward_storage::{RocksStore, StorageError, StoreOptions};
 use onceward_tasks::{os, stderr};
@@ -250,8 +250,9 @@ fn init(_sources: SettingsSources, settings: Settings) -> Result<(), ProcessErro
     let options =
         StoreOptions { accepts_loss: settings.node.accept_old_copy, ..node::store_options(&settings.storage) };
     let (dir, data_shards) = (&settings.node.data_dir, settings.cluster.data_shards);
-    let bootstrapped = RocksStore::open(dir, &options)
-        .map(|store| init_cluster(NodeId(settings.node.id), &store, data_shards, &OsEntropy));
+    let bootstrapped = RocksStore::open(dir, &options).map(|store| {
+        init_cluster(NodeId(settings.node.id), &store, data_shards, objection_to_new_cluster(&settings), &OsEntropy)
+    });
     let InitializedCluster { cluster_id, data_shards, is_new } = match bootstrapped {
         // `init` may run before every start, so it must not fail and keep a node from healing.
         Err(error @ StorageError::Corrupt { .. })
@@ -269,6 +270,28 @@ fn init(_sources: SettingsSources, settings: Settings) -> Result<(), ProcessErro
     }
     println!("{cluster_id:032x}");
     Ok(())
+}
+
+/// Returns why a new cluster with these settings would not keep its secrets.
+fn objection_to_new_cluster(Settings { peers, auth, webhooks, .. }: &Settings) -> Option<&'static str> {
+    const EXAMPLE: &str = include_str!("../../../cluster/onceward.example.toml");
+    let is_example = |secret: &Option<Secret>| {
+        secret.as_ref().is_some_and(|secret| EXAMPLE.contains(&format!("secret = \"{}\"", secret.reveal())))
+    };
+    let mut secrets =
+        [&peers.secret, &peers.accepted_secret].into_iter().chain(webhooks.keys.iter().map(|key| &key.secret));
+    if secrets.any(is_example) {
+        Some(
+            "peers or webhooks.keys has a secret of the example file, which everybody knows; make one with: openssl rand -base64 32",
+        )
+    } else if !auth.tokens.is_empty() && webhooks.keys.is_empty() {
+        Some(
+            "a cluster with API tokens needs webhooks.keys, or its disks and backups would have its secrets in clear text; add \
+             [[webhooks.keys]] with id = 1 and a secret from: openssl rand -base64 32",
+        )
+    } else {
+        None
+    }
 }
 
 /// An optimised build skips clap's assertions, and would then fail at run time on a command with two arguments of the

@@ -2,7 +2,7 @@
 
 use onceward_core::{
     cluster::ShardId,
-    limits::{PolicyName, bounds::RESTORABLE_US},
+    limits::{Policy, PolicyName, bounds::RESTORABLE_US},
     query,
     system::DeletedPolicy,
 };
@@ -45,6 +45,20 @@ pub async fn deleted_generations(
         last: is_last,
     };
     Ok(all.into_iter().map(body).collect())
+}
+
+/// Returns the policy of this name that was deleted last, if it can be restored and the cluster's format can tell.
+pub async fn last_deleted(
+    services: &Services,
+    name: &PolicyName,
+    deadline: Instant,
+) -> Result<Option<Policy>, Problem> {
+    let query = query::Query::LastDeletedPolicy { name: name.clone() };
+    if services.node.format() < query.required_format() {
+        return Ok(None);
+    }
+    let answer = services.node.query(ShardId::SYSTEM, query, deadline).await?;
+    Ok(answer.try_into().map_err(|_| ServiceError::Unknown)?)
 }
 
 /// Returns the warning for a new policy that has the name of a deleted one.

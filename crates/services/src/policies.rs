@@ -81,7 +81,7 @@ pub struct PolicyBody {
     #[schema(value_type = Vec<String>, required = false)]
     exempt: Field<ExemptIn>,
     /// Other limits for single keys: `{"rate", "burst"}`, `{"limit"}` for concurrency, or `"deny"` to block the key. A
-    /// `*` is part of the key.
+    /// `*` is part of the key. Default: the keys that the policy blocks already.
     #[schema(value_type = Object, required = false)]
     overrides: Field<OverridesIn>,
     /// `auto` (default): most checks are served from memory, without waiting for the log. If a leader dies, a key may
@@ -205,6 +205,7 @@ pub fn parse(name: &PolicyName, body: &[u8], stored: Option<&PolicySpec>) -> Res
     validator.optional(body.revision, path("revision"), "a whole number");
     validator.optional(body.pending_shards, path("pending_shards"), "a list of shards");
     validator.optional(body.warnings, path("warnings"), "a list of strings");
+    let keeps_blocks = matches!(body.overrides, Field::Absent | Field::Null);
     let draft = PolicyDraft {
         algorithm: validator.optional(body.algorithm, path("algorithm"), ALGORITHMS),
         rate: validator
@@ -242,6 +243,9 @@ pub fn parse(name: &PolicyName, body: &[u8], stored: Option<&PolicySpec>) -> Res
     if spec.keep_periods() == 0 && spec.uses_billing() {
         let message = "can't be 0 with an overage or credits, which could not be invoiced; leave it out".to_owned();
         return Err(Problem::invalid_fields(vec![FieldError { field: "keep_periods".to_owned(), message }]));
+    }
+    if let Some(stored) = stored.filter(|_| keeps_blocks) {
+        spec.overrides.extend(stored.overrides.clone().into_iter().filter(|(_, given)| *given == Override::Deny));
     }
     spec.exempt.enable_ranges();
     Ok(spec)

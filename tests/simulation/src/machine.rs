@@ -104,7 +104,8 @@ impl Machine {
         clock.boot(&context.world);
         let entropy = MachineEntropy::new(context.seed, id.0);
         if id == context.nodes[0] {
-            init_cluster(id, &disk, context.data_shards, entropy.as_ref()).expect("an empty disk can be founded on");
+            init_cluster(id, &disk, context.data_shards, None, entropy.as_ref())
+                .expect("an empty disk can be founded on");
             disk.sync().expect("a simulated disk syncs");
         }
         Machine {

@@ -415,8 +415,8 @@ async fn well_formed_but_impossible_checks_consume_no_tokens() {
     let mixed = api.check_items(&[item("p", "k", 1), item("unheard-of", "k", 1)], "enforce").await;
     mixed.expect_status(404);
     for cost in [11, 1_000_000_000_000] {
-        let over = api.check_items(&[item("p", "k", cost)], "enforce").await.expect_status(400);
-        assert_eq!(over.json()["code"], "cost_exceeds_burst");
+        let over = api.check_items(&[item("p", "k", cost)], "enforce").await.expect_status(429);
+        assert!(over.header("retry-after").is_none() && over.body.contains("does not help"), "{over:?}");
     }
     let refund = json!({ "policy": "p", "key": "k", "cost": 1, "request_id": "never" });
     api.try_json("POST", "/v1/limits/refund", &refund).await.unwrap().expect_status(404);

@@ -171,6 +171,7 @@ async fn cli_assigns_a_plan_then_reserves_and_settles() {
         0,
         &["rate: ann has the plan free", "no plan free in slots, tokens, so"],
     );
+    assert_eq!(shell.json("limit usage ann --policy tokens")["usage"][0]["plan"], Value::Null);
     shell.expect("limit assign ann --no-plan --no-anchor", 0, &["tokens: ann has no anchor and no plan"]);
     assert_eq!(shell.expect("limit assignments tokens", 0, &[]), "key,plan,anchor\n");
 }

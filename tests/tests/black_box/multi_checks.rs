@@ -51,8 +51,8 @@ async fn costs_on_the_same_bucket_add_up() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     api.put_policy("p", fixed(5)).await.expect_status(201);
-    let too_much = api.check_items(&[item("p", "k", 3), item("p", "k", 3)], "enforce").await.expect_status(400);
-    assert_eq!(too_much.json()["code"], "cost_exceeds_burst");
+    let too_much = api.check_items(&[item("p", "k", 3), item("p", "k", 3)], "enforce").await.expect_status(429);
+    assert_eq!(too_much.header("retry-after"), None);
     assert_eq!(api.remaining("p", "k").await, 5);
     api.check_items(&[item("p", "k", 2), item("p", "k", 2)], "enforce").await.expect_status(200);
     api.check_items(&[item("p", "k", 1), item("p", "k", 1)], "enforce").await.expect_status(429);

@@ -2,15 +2,17 @@
 
 use axum::{Json, extract::State};
 use onceward_core::webhooks::{DeliveryStatus, DeliveryView, EndpointId, ListPage, MessageRef, WebhookQuery};
-use onceward_http::{call::Deadline, openapi::NoQuorumResponse, problem::Problem};
+use onceward_http::{auth::Caller, call::Deadline, openapi::NoQuorumResponse, problem::Problem};
 use onceward_services::{
     Services,
     instant::Instant,
     webhooks::{
+        confidential::decrypt_secret_path,
         page::{ListBody, QueryParameters},
         request::{ResourceOwner, run_query},
     },
 };
+use onceward_settings::Permission;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -70,10 +72,13 @@ pub struct DeliveryOut {
 
 /// Converts a delivery to its API representation. Returns `None` if its endpoint was deleted so long ago that nothing
 /// is known about it.
-fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
+fn to_delivery_out(services: &Services, caller: &Caller, delivery: DeliveryView) -> Option<DeliveryOut> {
     let status = SvixStatus::from_delivery(delivery.status, delivery.next_attempt_wall_ms);
     let mut endpoint = delivery.endpoint?;
-    endpoint.spec.url = endpoint.spec.public_url().to_owned();
+    match caller.portal_token_id().is_some() || caller.check_permission(Permission::Webhooks).is_ok() {
+        true => decrypt_secret_path(services, &mut endpoint.spec),
+        false => endpoint.spec.url = endpoint.spec.public_url(),
+    }
     Some(DeliveryOut {
         id: delivery.endpoint_id.to_string(),
         status: status.number,
@@ -102,6 +107,7 @@ fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
 )]
 pub async fn list_deliveries(
     State(services): State<Services>,
+    caller: Caller,
     ResourceOwner(owner): ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     Deadline(deadline): Deadline,
@@ -112,7 +118,8 @@ pub async fn list_deliveries(
     let found: ListPage<DeliveryView> =
         run_query(&services, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
-    let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, to_delivery_out);
+    let to_out = |delivery| to_delivery_out(&services, &caller, delivery);
+    let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, to_out);
     Ok(Json(ListBody {
         data: list.data.into_iter().flatten().collect(),
         iterator: list.iterator,

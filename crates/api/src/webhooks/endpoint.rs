@@ -307,7 +307,7 @@ pub async fn put_endpoint(
         effect::check_creation_fields(&services, &owner.0, &call.body, stored, deadline).await?;
     }
     effect::check_spec(&services, &owner.0, &spec, before, deadline).await?;
-    check_and_encrypt(&services, &owner, &mut spec, deadline).await?;
+    check_and_encrypt(&services, &owner, (&mut spec, before), deadline).await?;
     if let Some(before) = before
         && !has_second_signature_field(&call.body)?
     {

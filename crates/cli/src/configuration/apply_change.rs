@@ -52,6 +52,10 @@ async fn write_entry(
         put = put.query("force", true);
     }
     let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
+        _ if let Some(id) = change.restores => {
+            let path = ["v1", "policies", &change.name, "deleted", &id.to_string(), "restore"];
+            client.send_with_retries(&ApiRequest::new(Method::POST, &path, None)).await?
+        }
         None if change.section == Section::Gates => {
             client.send_with_retries(&ApiRequest::delete(&path).query("force", is_forced)).await?
         }

@@ -61,6 +61,8 @@ pub struct EntryChange {
     pub name: String,
     /// The id of the endpoint, if the entry is an endpoint that already exists.
     pub id: Option<String>,
+    /// The id of a deleted policy that comes back, instead of a new one.
+    pub restores: Option<u64>,
     pub fields: Vec<FieldChange>,
     loses: Option<String>,
     /// The entry's new owner. An empty string means no owner.
@@ -161,6 +163,7 @@ impl EntryChange {
 
     fn text(&self, configuration: &Configuration) -> String {
         let verb = match (self.action, self.section) {
+            (ChangeAction::Create, _) if self.restores.is_some() => "restore",
             (ChangeAction::Create, _) => "create",
             (ChangeAction::Update, _) => "update",
             (ChangeAction::Delete, Section::EventTypes) => "archive",

@@ -254,7 +254,9 @@ impl NodeProcesses {
     }
 
     async fn bootstrap(&self) -> Result<(), CliError> {
-        let bootstrapped = self.command(1, &["init"])?.status().await;
+        // `init` encrypts nothing, and asks for a key only because a cluster with API tokens is usually a real one.
+        let key = "--set=webhooks.keys=[{ id = 1, secret = \"this key encrypts nothing at all\" }]";
+        let bootstrapped = self.command(1, &["init"])?.arg(key).status().await;
         match bootstrapped {
             Ok(status) if status.success() => Ok(()),
             _ => Err(self.exit_error(1, "the cluster could not be founded")),

@@ -48,7 +48,8 @@ pub struct AssignArgs {
 
 #[derive(Args)]
 pub struct PolicyFilter {
-    /// Changes only this policy. Can be repeated. Default: all policies that have the plan.
+    /// Changes only this policy. Can be repeated. Default: all policies that have the plan. In those that
+    /// share another plan with them, the key loses its plan.
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<String>,
 }
@@ -179,7 +180,7 @@ impl AssignablePolicies {
         let plan = if let FieldUpdate::Set(plan) = &assignment.plan { Some(plan) } else { None };
         if let Some(plan) = plan {
             self.require_plan(plan)?;
-            self.warn_of_unchanged_policies(plan, matches!(assignment.anchor, FieldUpdate::Set(_)));
+            self.warn_of_plan(plan, matches!(assignment.anchor, FieldUpdate::Set(_)));
         }
         let chosen = self.all.iter().filter(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));
         let parts = chosen.filter_map(|policy| {
@@ -190,7 +191,9 @@ impl AssignablePolicies {
                 given.filter_map(|(field, value)| Some((field.to_owned(), value?))).collect();
             (!fields.is_empty()).then(|| (policy.name.clone(), fields))
         });
-        let parts: Vec<_> = parts.collect();
+        let ended = plan.into_iter().flat_map(|plan| self.related_without(plan));
+        let ended = ended.map(|policy| (policy.name.clone(), Map::from_iter([("plan".to_owned(), Value::Null)])));
+        let parts: Vec<_> = parts.chain(ended).collect();
         match assignment.plan {
             _ if !parts.is_empty() => Ok(parts),
             FieldUpdate::Keep => Err("an anchor is only for a policy with the algorithm calendar".to_owned()),
@@ -212,22 +215,26 @@ impl AssignablePolicies {
         Ok(())
     }
 
-    /// Warns once for each plan about the policies that won't change. Otherwise a downgraded key could keep its old
-    /// plan there unnoticed.
-    fn warn_of_unchanged_policies(&mut self, plan: &str, has_anchor: bool) {
+    /// Returns the policies that lack a plan, but share another with a policy that has it. A key that moves to the plan
+    /// must not keep its former one there.
+    fn related_without(&self, plan: &str) -> Vec<&Policy> {
+        let (with, mut without): (Vec<_>, Vec<_>) = self.all.iter().partition(|policy| policy.plans.contains_key(plan));
+        let is_shared = |other: &String| with.iter().any(|policy| policy.plans.contains_key(other));
+        without.retain(|policy| policy.plans.keys().any(is_shared));
+        without
+    }
+
+    /// Warns once for each plan about the policies that lack it, and about anchors without a calendar.
+    fn warn_of_plan(&mut self, plan: &str, has_anchor: bool) {
         let is_new = !self.seen.iter().any(|(seen, _)| seen == plan);
         if !self.seen.insert((plan.to_owned(), has_anchor)) {
             return;
         }
-        let (with, without): (Vec<_>, Vec<_>) = self.all.iter().partition(|policy| policy.plans.contains_key(plan));
-        let is_shared = |other: &String| with.iter().any(|policy| policy.plans.contains_key(other));
-        let related = without.iter().filter(|policy| policy.plans.keys().any(is_shared));
-        if let Some(names) = join_non_empty(related.map(|policy| &policy.name), ", ").filter(|_| is_new) {
-            print_notice(&format!(
-                "warning: there is no plan {plan} in {names}, so keys keep the plan that they had there"
-            ));
+        let related = self.related_without(plan).into_iter().map(|policy| &policy.name);
+        if let Some(names) = join_non_empty(related, ", ").filter(|_| is_new) {
+            print_notice(&format!("warning: there is no plan {plan} in {names}, so keys get the default there"));
         }
-        if has_anchor && !with.iter().any(|policy| policy.is_calendar()) {
+        if has_anchor && !self.all.iter().any(|policy| policy.plans.contains_key(plan) && policy.is_calendar()) {
             print_notice(&format!("warning: no calendar gets the plan {plan}, so its anchors are left out"));
         }
     }

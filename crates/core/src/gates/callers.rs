@@ -38,6 +38,12 @@ impl RouteSpec {
         self.limits.iter().any(LimitSpec::reads_claims)
     }
 
+    fn reads_optional_part(&self) -> bool {
+        self.limits.iter().flat_map(|limit| limit.key.placeholders()).any(|slot| {
+            matches!(slot.part, KeyPart::Header(_) | KeyPart::Query(_) | KeyPart::Cookie(_) | KeyPart::Body(_))
+        })
+    }
+
     /// Returns whether the route reads the account or a claim, and so needs credentials. Shadows count too, so that
     /// editing a policy never opens a route.
     pub fn reads_caller(&self) -> bool {
@@ -69,7 +75,7 @@ impl GateSpec {
     }
 
     /// Returns an error for each route that lets anybody pass without saying so. Then removes `anonymous` from the
-    /// routes that read no caller, where it is only that statement.
+    /// routes that read no caller and no part that may be missing, where it is only that statement.
     pub fn take_anonymous_statements(&mut self) -> Vec<FieldError> {
         let is_silent =
             |(_, route): &(usize, &RouteSpec)| route.anonymous.is_none() && self.skips_authentication_on(route);
@@ -80,7 +86,8 @@ impl GateSpec {
                 .to_owned(),
         };
         let errors = self.routes.iter().enumerate().filter(is_silent).map(error).collect();
-        self.routes.iter_mut().filter(|route| !route.reads_caller()).for_each(|route| route.anonymous = None);
+        let stated = self.routes.iter_mut().filter(|route| !route.reads_caller() && !route.reads_optional_part());
+        stated.for_each(|route| route.anonymous = None);
         errors
     }
 }
@@ -97,7 +104,7 @@ impl RouteMatch<'_, '_> {
 
     /// Returns whether credentials are optional: some route reads them, and all that do admit anonymous callers.
     pub fn admits_anonymous_callers(&self) -> bool {
-        self.routes().any(|route| route.anonymous.is_some())
+        self.routes().any(|route| route.anonymous.is_some() && route.reads_caller())
             && self.routes().all(|route| route.anonymous.is_some() || !route.reads_caller())
     }
 }

@@ -44,11 +44,19 @@ pub enum PlanError {
     Twice(KeyPart),
     /// Frameworks may read this part in ways that the gate doesn't know. The text says what is allowed.
     Unreadable(KeyPart, &'static str),
+    /// The request lacks this part of a quota's key, and its route isn't anonymous.
+    Missing(KeyPart),
     /// The possible interpretations of the request together need more than [`LIMITS_MAX`] buckets.
     TooManyReadings,
 }
 
 impl<'g> RequestPlan<'g> {
+    /// Returns a plan with only these checks, which resets no key.
+    pub fn with_only(self, is_kept: impl Fn(&CheckItem) -> bool) -> RequestPlan<'g> {
+        let (checks, limits) = self.checks.into_iter().zip(self.limits).filter(|(check, _)| is_kept(check)).unzip();
+        RequestPlan { account: self.account, checks, limits, ..RequestPlan::default() }
+    }
+
     /// Adds a guessed check. If the plan already has its counter, that is charged once, by the stricter limit. The
     /// first `fixed` checks are never replaced.
     fn add_guessed_check(&mut self, limit: &'g LimitSpec, check: CheckItem, fixed: usize) -> Result<(), PlanError> {
@@ -96,15 +104,26 @@ impl<'g> RouteMatch<'g, '_> {
                 }
                 continue;
             }
-            let mut checks = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?.into_iter();
-            let is_read = || of_other_routes.iter().any(|(other, _)| ptr::eq(*other, limit));
+            let (checks, missing) = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?;
+            let is_read = of_other_routes.iter().any(|(other, _)| ptr::eq(*other, limit));
+            let is_billed = guess.is_none_or(|guess| !(guess.is_weak || ptr::eq(guess.route, self.route) || is_read));
+            // The client's address would be billed in place of the customer.
+            if let Some(part) = missing.first()
+                && is_billed
+                && guess.map_or(self.route, |guess| guess.route).anonymous.is_none()
+                && checks.first().is_some_and(&is_quota)
+            {
+                return Err(PlanError::Missing(part.clone()));
+            }
+            let mut checks = checks.into_iter();
             match guess {
                 None => {
+                    plan.missing.extend(missing.into_iter().map(|part| (plan.checks.len(), part)));
                     plan.checks.extend(checks.next());
                     plan.limits.push(Cow::Borrowed(limit));
                 }
-                Some(guess) if guess.is_weak || ptr::eq(guess.route, self.route) || is_read() => {}
-                Some(_) => of_other_routes.extend(checks.next().map(|check| (limit, check))),
+                Some(_) if is_billed => of_other_routes.extend(checks.next().map(|check| (limit, check))),
+                Some(_) => {}
             }
             for check in checks {
                 match is_quota(&check) {
@@ -137,17 +156,18 @@ impl<'g> RouteMatch<'g, '_> {
         secret: &HashSecret,
     ) {
         let mut own = RequestPlan::default();
-        let checks = self.checks((None, limit), account, &mut own, parts, secret).unwrap_or_default();
+        let (checks, missing) = self.checks((None, limit), account, &mut own, parts, secret).unwrap_or_default();
         let Some(check) = checks.into_iter().next().filter(|_| self.has_body_for_shadows || !limit.reads_body()) else {
             plan.may_reset = plan.may_reset.saturating_sub(1);
             return plan.unread_shadows.push(limit);
         };
-        plan.missing.extend(own.missing.into_iter().map(|(_, part)| (plan.checks.len(), part)));
+        plan.missing.extend(missing.into_iter().map(|part| (plan.checks.len(), part)));
         plan.checks.push(check);
         plan.limits.push(Cow::Borrowed(limit));
     }
 
-    /// Returns a check for each key that the upstream may read for this limit, with the gate's own reading first.
+    /// Returns a check for each key that the upstream may read for this limit, with the gate's own reading first,
+    /// and the parts that the request lacks.
     fn checks(
         &self,
         (guess, limit): (Option<&GuessedRoute<'g>>, &LimitSpec),
@@ -155,9 +175,9 @@ impl<'g> RouteMatch<'g, '_> {
         plan: &mut RequestPlan<'_>,
         parts: &impl RequestPartLookup,
         secret: &HashSecret,
-    ) -> Result<Vec<CheckItem>, PlanError> {
+    ) -> Result<(Vec<CheckItem>, Vec<KeyPart>), PlanError> {
         // The possible values of each placeholder.
-        let mut choices = Vec::new();
+        let (mut choices, mut missing) = (Vec::new(), Vec::new());
         for slot in limit.key.placeholders() {
             let given = match &slot.part {
                 KeyPart::Account => account.map(|account| Cow::Borrowed(account.as_str())),
@@ -166,7 +186,7 @@ impl<'g> RouteMatch<'g, '_> {
             // If a part is missing or blank, use the client's address, so that the client gets a bucket of its own.
             let mut values =
                 vec![given.clone().and_then(|value| slot.apply_filters(value, secret)).unwrap_or_else(|| {
-                    plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
+                    missing.push(slot.part.clone());
                     slot.apply_filters(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
                 })];
             let readings = match &slot.part {
@@ -213,7 +233,7 @@ impl<'g> RouteMatch<'g, '_> {
             };
             Ok(check)
         };
-        (0..count).map(check).collect()
+        Ok(((0..count).map(check).collect::<Result<_, PlanError>>()?, missing))
     }
 
     /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.

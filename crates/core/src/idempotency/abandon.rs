@@ -47,7 +47,9 @@ impl AbandonCommand {
             Some((record, _)) => {
                 let retired =
                     retire(&record.retired, record.attempt().filter(|_| self.retires).map(|it| it.id.clone()));
-                if retired.is_empty() {
+                if tx.remembers_free_keys()? {
+                    tx.put_released(found, retired);
+                } else if retired.is_empty() {
                     tx.remove(found);
                 } else {
                     let state = StoredState::Freed(tx.now.plus_us(record.ttl_us.min(RETIRED_FOR_US_MAX)));
@@ -71,6 +73,10 @@ impl AbandonAttemptCommand {
             Some((_, EffectiveRecordState::Completed)) => return Ok(AbandonReply::AlreadyCompleted),
             Some((record, _)) if record.attempt().is_some_and(|attempt| attempt.id != id) => {
                 Record { retired, ..record.clone() }
+            }
+            own if (own.is_some() || found.is_released()) && tx.remembers_free_keys()? => {
+                tx.put_released(found, retired);
+                return Ok(AbandonReply::Abandoned);
             }
             _ => Record::freed(tx.now.plus_us(RETIRED_FOR_US_MAX), retired),
         };

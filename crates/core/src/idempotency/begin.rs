@@ -78,7 +78,7 @@ impl BeginCommand {
                 // A live record without an attempt is completed.
                 _ => return Ok(BeginReply::Completed),
             }
-        } else if tx.unknown_keys_are_indeterminate()? {
+        } else if !found.is_released() && tx.unknown_keys_are_indeterminate()? {
             return Ok(BeginReply::Indeterminate);
         }
         if found.retired_attempts().contains(&self.attempt) {

@@ -188,7 +188,7 @@ impl CompleteCommand {
         };
         if let Some(event) = &self.publishing.event {
             let mut tx = tx.webhook_tx(shard, endpoint_cache);
-            event.publish(&mut tx, self.account.as_str(), self.creation_context(), self.publishing.retention_us)?;
+            event.publish(&mut tx, self, self.creation_context())?;
         }
         let expires_wall_ms = record.expires_wall_ms(self.wall_ms);
         tx.put_completed(found, &self.response, (&self.publishing, messages.clone()), self.wall_ms)?;

@@ -26,13 +26,18 @@ pub enum DeleteRecordReply {
 impl DeleteRecordCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<DeleteRecordReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        let Some(state) = found.live_record().and_then(|(record, _)| record.public_state(tx.now)) else {
+        let is_doubting = tx.remembers_free_keys()?;
+        let state = found.live_record().and_then(|(record, _)| record.public_state(tx.now));
+        let Some(state) = state.or(is_doubting.then_some(RecordState::Indeterminate)) else {
             return Ok(DeleteRecordReply::NotFound);
         };
         if self.only_indeterminate && state != RecordState::Indeterminate {
             return Ok(DeleteRecordReply::NotIndeterminate(state));
         }
-        tx.remove(found);
+        match is_doubting {
+            true => tx.put_released(found, Vec::new()),
+            false => tx.remove(found),
+        }
         Ok(DeleteRecordReply::Deleted)
     }
 }

@@ -38,6 +38,9 @@ pub(super) enum StoredState {
     Completed(Completion),
     /// The key is free. Its row is kept until this time, only to remember the ids of its retired attempts.
     Freed(ShardTime),
+    /// The key was freed while unknown keys are doubted. Its row is kept for as long as they are, and is looked at again
+    /// at this time.
+    Released(ShardTime),
 }
 
 /// What happens to a key whose attempt is neither completed nor abandoned before its lease ends.
@@ -184,7 +187,7 @@ impl Record {
             StoredState::Completed(completion) if now < completion.completed_at.plus_us(self.ttl_us) => {
                 EffectiveRecordState::Completed
             }
-            StoredState::Completed(_) | StoredState::Freed(_) => EffectiveRecordState::Gone,
+            StoredState::Completed(_) | StoredState::Freed(_) | StoredState::Released(_) => EffectiveRecordState::Gone,
             StoredState::Indeterminate(_) => EffectiveRecordState::Indeterminate,
             StoredState::InProgress(attempt) if now < attempt.lease_ends_at => EffectiveRecordState::Leased,
             StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
@@ -203,7 +206,7 @@ impl Record {
         match &self.state {
             StoredState::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),
             StoredState::Indeterminate(_) => None,
-            StoredState::Freed(until) => Some(*until),
+            StoredState::Freed(until) | StoredState::Released(until) => Some(*until),
             StoredState::InProgress(attempt) if now < attempt.lease_ends_at => Some(attempt.lease_ends_at),
             StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
                 OnLeaseExpiry::Hold => Some(attempt.lease_ends_at),
@@ -215,14 +218,17 @@ impl Record {
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match &self.state {
             StoredState::InProgress(attempt) | StoredState::Indeterminate(attempt) => Some(attempt),
-            StoredState::Completed(_) | StoredState::Freed(_) => None,
+            StoredState::Completed(_) | StoredState::Freed(_) | StoredState::Released(_) => None,
         }
     }
 
     pub(super) fn completion(&self) -> Option<&Completion> {
         match &self.state {
             StoredState::Completed(completion) => Some(completion),
-            StoredState::InProgress(_) | StoredState::Indeterminate(_) | StoredState::Freed(_) => None,
+            StoredState::InProgress(_)
+            | StoredState::Indeterminate(_)
+            | StoredState::Freed(_)
+            | StoredState::Released(_) => None,
         }
     }
 

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use super::{
     Account, DueRecords, Key, Outbox, PublishedMessage, StoredResponse,
-    bounds::TOKEN_MAX,
+    bounds::{RETIRED_FOR_US_MAX, TOKEN_MAX},
     record::{Attempt, AttemptId, Completion, EffectiveRecordState, OnLeaseExpiry, Record, StoredState},
     response::UNHASHED,
 };
 use crate::{
     cluster::ShardId,
     codec::{self, keys},
-    format::Format,
+    format::{Capability, Format},
     restore_record::RestoreRecord,
     rows::{ReadRows, Rows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
@@ -46,6 +46,11 @@ impl RecordLookup {
             EffectiveRecordState::Gone => None,
             phase => Some((record, phase)),
         }
+    }
+
+    /// Returns whether the key is known to be free, although unknown keys are doubted.
+    pub(super) fn is_released(&self) -> bool {
+        matches!(self.stored, Some(Record { state: StoredState::Released(_), .. }))
     }
 
     /// Returns the ids of the attempts that may not acquire this key again.
@@ -100,6 +105,17 @@ impl<'a> RecordTx<'a> {
         Ok(RestoreRecord::load(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
+    /// Returns whether a key that is freed now needs a row, because it would be doubted without one.
+    pub(super) fn remembers_free_keys(&self) -> Result<bool, RowsError> {
+        Ok(self.unknown_keys_are_indeterminate()? && Format::load(self.rows)?.supports(Capability::ReleasedKeys))
+    }
+
+    /// Frees a key while unknown keys are doubted.
+    pub(super) fn put_released(&mut self, found: RecordLookup, retired: Vec<AttemptId>) {
+        let until = self.now.plus_us(RETIRED_FOR_US_MAX);
+        self.put(found, &Record { state: StoredState::Released(until), ..Record::freed(until, retired) });
+    }
+
     /// Makes a record from a backup indeterminate unless it is completed or has expired, and returns whether it did.
     /// The record gets `token` and an id that no attempt has, because its owner may have lost the key to a retry after
     /// the backup was taken.
@@ -110,6 +126,11 @@ impl<'a> RecordTx<'a> {
         token: u64,
     ) -> Result<bool, RowsError> {
         let found = RecordLookup { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
+        // The key may have been used after the backup was taken.
+        if found.is_released() {
+            self.remove(found);
+            return Ok(false);
+        }
         let Some((record, attempt)) = found.live_record().and_then(|(record, _)| Some((record, record.attempt()?)))
         else {
             return Ok(false);
@@ -253,7 +274,13 @@ impl<'a> RecordTx<'a> {
         // The record may have been abandoned or deleted after its expiry was scheduled.
         let Some(record) = &found.stored else { return Ok(()) };
         match (record.effective_state(self.now), &record.state) {
-            (_, StoredState::Freed(until)) if self.now < *until => self.schedule_expiry(row, *until),
+            (_, StoredState::Freed(until) | StoredState::Released(until)) if self.now < *until => {
+                self.schedule_expiry(row, *until);
+            }
+            (_, StoredState::Released(_)) if self.unknown_keys_are_indeterminate()? => {
+                let retired = record.retired.clone();
+                self.put_released(RecordLookup { stored: None, ..found }, retired);
+            }
             (EffectiveRecordState::Gone, _) => self.remove(found),
             (EffectiveRecordState::Indeterminate, StoredState::InProgress(attempt)) => {
                 let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };

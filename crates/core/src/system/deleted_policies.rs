@@ -177,6 +177,10 @@ pub fn deleted_policies(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPo
     Ok(rows_for_name(rows, name)?.into_iter().map(|row| row.deleted).collect())
 }
 
+pub(crate) fn last_deleted_policy(rows: &dyn ReadRows, name: &str) -> Result<Option<Policy>, RowsError> {
+    Ok(rows_for_name(rows, name)?.into_iter().find(|row| row.deleted.is_last).map(|row| row.policy))
+}
+
 /// Returns the `created_revision` of every restorable policy, grouped by name.
 pub(crate) fn all_restorable_revisions(rows: &dyn ReadRows) -> Result<BTreeMap<String, Vec<u64>>, RowsError> {
     let mut all = BTreeMap::<_, Vec<_>>::new();

@@ -12,6 +12,7 @@ mod owners;
 mod policies;
 
 pub use crate::limits::bounds::POLICIES_MAX;
+pub(crate) use deleted_policies::last_deleted_policy;
 pub use deleted_policies::{DeletedPolicy, PolicyDeletionCommand, deleted_policies};
 pub(crate) use deleted_policies::{all_restorable_revisions, expire_deleted_policy};
 pub use domains::EnvoyDomain;

@@ -110,7 +110,7 @@ pub use endpoints::preset::{PING, Preset};
 pub(crate) use endpoints::reencrypt::secrets_in_endpoint_row;
 pub use endpoints::reencrypt::{Reencrypt, SecretsPage, list_secrets};
 pub use endpoints::secret::{Secret, SecretKind, SecretLengthError};
-pub use endpoints::secret_path::mask_secret_path;
+pub use endpoints::secret_path::{mask_secret_path, public_url, split_sealed};
 pub use endpoints::template::Template;
 pub use messages::batch::{BatchOutcome, PublishBatch};
 pub(crate) use messages::endpoint_cache::EndpointCache;

@@ -4,7 +4,7 @@ use onceward_core::{
     cluster::*,
     codec::keys::{self, Kind},
     command::{Command, Reply},
-    format::Format,
+    format::{Format, RaiseFormat},
     idempotency::{bounds::TOKEN_MAX, *},
     layout::Layout,
     limits::{self, *},
@@ -162,6 +162,38 @@ fn after_a_restore_unknown_keys_are_indeterminate_until_settled_or_trusted() {
     shard.apply(ResumeAfterRestore::UnknownKeys.into());
     assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Completed);
     assert_eq!(shard.replay("any fingerprint").unwrap().response, response("paid"));
+}
+
+#[test]
+fn a_key_that_is_released_while_keys_are_doubted_is_free_until_the_next_restore() {
+    let doubting = RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) };
+    let release = DeleteRecordCommand { account: account("acme"), key: key("k"), only_indeterminate: true };
+    for was_in_progress in [true, false] {
+        let mut shard = Shard::data();
+        shard.apply(RaiseFormat { to: Format::TEN }.into());
+        if was_in_progress {
+            shard.start(shard.holding("0"));
+        }
+        restore(&mut shard, &doubting);
+        let abandon = AbandonAttemptCommand { account: account("acme"), key: key("k"), attempt_id: "9".to_owned() };
+        shard.apply(abandon.into());
+        assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Indeterminate);
+        assert_eq!(shard.apply(release.clone().into()), Reply::DeleteRecord(DeleteRecordReply::Deleted));
+        let row = shard.rows.state[&keys::record("acme", "k")].clone();
+        assert_golden("format-10/released_keys.hex", &[("Record".to_owned(), row)]);
+        shard.idle(9 * TTL_US);
+        let token = shard.start(shard.begin_command("1"));
+        shard.abandon(token);
+
+        let mut again = shard.reopened();
+        restore(&mut again, &doubting);
+        assert_eq!(again.begin(again.begin_command("2")), BeginReply::Indeterminate);
+        let mut trusting = shard.reopened();
+        trusting.apply(ResumeAfterRestore::UnknownKeys.into());
+        trusting.idle(9 * TTL_US);
+        assert_eq!(trusting.rows_of(Kind::Record), 0);
+        shard.start(shard.begin_command("2"));
+    }
 }
 
 #[test]

@@ -136,7 +136,7 @@ pub struct RouteBody {
     #[schema(value_type = bool, required = false)]
     exempt: Field<bool>,
     /// `true` admits callers without credentials, and counts them by address. A plan's name also gives them that plan.
-    /// In a gate with `jwt` or `identify`, a route whose limits read no account or claim must have it.
+    /// Without it, a request that lacks a part of a quota's key is refused. In a gate with `jwt` or `identify`, a route whose limits read no account or claim must have it.
     #[schema(value_type = serde_json::Value, required = false)]
     anonymous: Field<AnonymousBody>,
     /// All of them must allow the request.
@@ -246,7 +246,8 @@ pub struct KeyedBody {
     /// 409. `takeover`: the next retry calls the upstream again, which must tolerate that.
     #[schema(value_type = String, required = false)]
     on_lease_expiry: Field<String>,
-    /// The types of events that responses may publish with the header `Onceward-Event`. It needs `required`.
+    /// Narrows the types that responses may publish with the header `Onceward-Event`. Default: any. Publishing needs
+    /// `required`.
     #[schema(value_type = Vec<String>, required = false)]
     events: Field<BoundedList<String, EVENTS_MAX>>,
     /// Statuses that mean the upstream did nothing: the key is free again. Default: 401 and 429. It may include 503,

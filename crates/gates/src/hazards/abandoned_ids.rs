@@ -7,7 +7,9 @@ use onceward_core::{
     webhooks::{AppRef, InboxView, ListPage, MessageFilter, MessageView, PageRequest, WebhookQuery},
 };
 use onceward_http::problem::Problem;
+use onceward_schemes::scheme::SigningScheme;
 use onceward_services::webhooks::request::run_query;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
@@ -64,9 +66,11 @@ pub async fn of_write(
     for view in list_stored_inboxes(&gateway.services, gate.name.clone(), deadline).await? {
         let inbox = view.inbox.gate_and_inbox_names().1;
         let others = gate.spec.receiving_routes().filter(|(_, spec)| spec.inbox.as_str() != inbox);
-        let found = Vec::from_iter(others.filter_map(|route| hazard(route, inbox)));
-        if !found.is_empty() && has_events(gateway, &view, deadline).await? {
-            hazards.extend(found);
+        let found = Vec::from_iter(others.filter_map(|route| Some((route.1, hazard(route, inbox)?))));
+        if !found.is_empty()
+            && let Some(event) = newest_event(gateway, &view, deadline).await?
+        {
+            hazards.extend(found.into_iter().filter(|(spec, _)| may_accept(spec, &event)).map(|(_, hazard)| hazard));
         }
     }
     Ok(hazards)
@@ -87,7 +91,9 @@ pub async fn of_renaming(
     }
     for view in list_stored_inboxes(&gateway.services, deleted.name.clone(), deadline).await? {
         let inbox = view.inbox.gate_and_inbox_names().1;
-        if moved.iter().any(|spec| spec.inbox.as_str() == inbox) && has_events(gateway, &view, deadline).await? {
+        if moved.iter().any(|spec| spec.inbox.as_str() == inbox)
+            && newest_event(gateway, &view, deadline).await?.is_some()
+        {
             hazards.push(format!(
                 "it would not recognize duplicates of the events in the inbox {}, because an inbox stays with the name \
                  of its gate. Keep that name",
@@ -105,14 +111,21 @@ fn shares_secret(gateway: &Gateway, one: &ReceiveSpec, other: &ReceiveSpec) -> b
     one.signed_by == other.signed_by && one_secrets.iter().any(|secret| other_secrets.contains(secret))
 }
 
-/// Returns whether an inbox has an event that hasn't expired. An id expires with its event.
-async fn has_events(gateway: &Gateway, inbox: &InboxView, deadline: Instant) -> Result<bool, Problem> {
+/// Returns false if a stored event lacks the header with a route's signature, and so comes from another provider.
+fn may_accept(spec: &ReceiveSpec, event: &MessageView) -> bool {
+    let request = event.payload.as_ref().and_then(|payload| serde_json::from_slice::<Value>(payload).ok());
+    let (Some(request), Ok(scheme)) = (request, SigningScheme::resolve(&spec.signed_by)) else { return true };
+    scheme.token.is_some() || scheme.signature_header.iter().any(|name| request["headers"].get(name.as_str()).is_some())
+}
+
+/// Returns the newest event of an inbox that hasn't expired. An id expires with its event.
+async fn newest_event(gateway: &Gateway, inbox: &InboxView, deadline: Instant) -> Result<Option<MessageView>, Problem> {
     let query = WebhookQuery::Messages {
         app: AppRef::Id(inbox.endpoint.app),
         filter: MessageFilter::default(),
-        with_payload: false,
+        with_payload: true,
         page: PageRequest { cursor: None, backwards: false, descending: true, limit: 1 },
     };
     let newest: ListPage<MessageView> = run_query(&gateway.services, query, deadline).await?;
-    Ok(!newest.items.is_empty())
+    Ok(newest.items.into_iter().next())
 }

@@ -50,11 +50,13 @@ impl RequestContext<'_> {
             && let Ok(Some((identify, credential))) = spec.credential(parts, self.hash_secret())
         {
             let blame = |problem| with_parser_guess_hint(!matched.without_guesses().needs_account(), problem);
-            // Unknown API keys are limited by address.
-            self.sender.require_known_client()?;
             let identities = &self.gateway.identities;
-            parts.identity =
-                Box::pin(identities.identify(self, identify, credential, refreshes)).await.map_err(blame)?;
+            let identity = Box::pin(identities.identify(self, identify, credential, refreshes)).await;
+            // Unknown API keys are limited by address.
+            if !matches!(identity, Ok(Some(_))) {
+                self.sender.require_known_client()?;
+            }
+            parts.identity = identity.map_err(blame)?;
             if let Some(identity) = parts.identity.as_ref().filter(|_| spec.jwt.is_none() && matched.reads_claims()) {
                 parts.claims = Some(identities.claims_of(self, identify, identity).map_err(blame)?);
             }

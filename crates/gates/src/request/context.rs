@@ -181,6 +181,12 @@ impl<'v> RequestContext<'v> {
             Err(PlanError::Account(error)) => Problem::invalid(format!("the account {error}")),
             Err(PlanError::Twice(part)) => Problem::invalid(format!("the request has {part} more than once")),
             Err(PlanError::Unreadable(part, why)) => Problem::invalid(format!("{part} can't be read: {why}")),
+            Err(PlanError::Missing(part @ KeyPart::Claim(_))) => {
+                Problem::new(Code::Forbidden, format!("the credentials lack {part}, by which this route is billed"))
+            }
+            Err(PlanError::Missing(part)) => {
+                Problem::invalid(format!("the request lacks {part}, by which this route is billed"))
+            }
             Err(PlanError::TooManyReadings) => Problem::invalid(format!(
                 "the request may mean more than {LIMITS_MAX} limits; write its path plainly, and each field once"
             )),

@@ -15,7 +15,8 @@
 //! 2. **Plan.** The gate identifies the caller's account, and fills in the key of each limit. If a framework might read
 //!    another path, method or field value, the checks for that *guess* are added too.
 //! 3. **Admit.** All limits are checked together, all or nothing. A denial returns 429. Concurrency slots, quotas and
-//!    estimated costs are taken under a lease, which a background task renews.
+//!    estimated costs are taken under a lease, which a background task renews. The retry of a completed
+//!    key needs neither quotas nor slots.
 //! 4. **Claim the idempotency key**, if the route uses keys and the request has one. A retry waits up to 5 s for the
 //!    first request, and gets its stored response.
 //! 5. **Forward.** Without a key, both bodies stream, unless a limit needs the request's body. With a key, the call
@@ -147,6 +148,8 @@ struct AdmittedRequest<'a> {
     /// A copy of the body, if it was buffered to find the keys of limits.
     read: Option<Bytes>,
     lease_guard: Option<LeaseGuard>,
+    /// See [`IdempotentRequest::refusal`].
+    refusal: Option<Problem>,
 }
 
 /// The data that is collected while a request is handled, and applied to its response or error.
@@ -277,8 +280,14 @@ impl ProxyState {
             {
                 WebhookHandling::Responded(response) => Ok(response),
                 WebhookHandling::ForUpstream(body) => {
-                    let admitted =
-                        AdmittedRequest { request_id, account: None, body: body.into(), read: None, lease_guard: None };
+                    let admitted = AdmittedRequest {
+                        request_id,
+                        account: None,
+                        body: body.into(),
+                        read: None,
+                        lease_guard: None,
+                        refusal: None,
+                    };
                     Box::pin(self.forward(&context, &matched, admitted)).await
                 }
             };
@@ -308,13 +317,22 @@ impl ProxyState {
             (plan, extras.limits) = (newer, HeaderMap::new());
             taken = Box::pin(self.leases.admit(&context, &matched, &plan, &mut extras.limits)).await;
         }
+        let mut refusal = None;
+        if let Err(refused) = &taken
+            && Box::pin(idempotency::is_refused_retry(&context, &matched, plan.account.as_ref(), refused)).await
+        {
+            let node = &self.gateway.services.node;
+            plan = plan.with_only(|check| node.test_policy(&check.policy, |spec| spec.kind.is_rate()) != Some(false));
+            (refusal, extras.limits) = (taken.err(), HeaderMap::new());
+            taken = Box::pin(self.leases.admit(&context, &matched, &plan, &mut extras.limits)).await;
+        }
         let (lease_guard, settlement) = taken?.unzip();
         let mut was_background = None;
         if let Some(lease_guard) = lease_guard.as_ref().filter(|_| read.is_none() && matched.reads_body()) {
             let (watched, was_refused) = lease_guard.watch_request(&matched, body);
             (body, was_background) = (watched, Some(was_refused));
         }
-        let admitted = AdmittedRequest { request_id, account: plan.account.clone(), body, read, lease_guard };
+        let admitted = AdmittedRequest { request_id, account: plan.account.clone(), body, read, lease_guard, refusal };
         let answer = match late {
             Some(late) => {
                 let refusal = Box::pin(late.wait_for_denial(&context, &mut plan, &mut extras.limits).map(Err));
@@ -398,7 +416,7 @@ impl ProxyState {
     ) -> Result<Response, Problem> {
         let (
             &RequestContext { gate, head, sender, .. },
-            AdmittedRequest { request_id, account, mut body, read, mut lease_guard },
+            AdmittedRequest { request_id, account, mut body, read, mut lease_guard, refusal },
         ) = (context, admitted);
         let (frontend, body_bytes_max) =
             (&self.gateway.services.frontend, self.gateway.settings.max_body_bytes as usize);
@@ -449,6 +467,7 @@ impl ProxyState {
                 idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 spec,
                 request,
+                refusal,
             };
             return Box::pin(self.run_idempotent(request, lease_guard)).await.map_err(blame);
         }

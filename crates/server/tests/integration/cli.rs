@@ -205,3 +205,18 @@ fn node_serves_reloads_its_tokens_and_shuts_down_gracefully() {
     let again = onceward(&["init", "--config", file.to_str().unwrap()]);
     assert!(again.status.success() && stderr(&again).contains("already belongs to this cluster"), "{}", stderr(&again));
 }
+
+#[test]
+fn init_founds_no_cluster_whose_secrets_would_be_known_but_leaves_a_founded_one_alone() {
+    let token = r#"auth.tokens=[{ name = "a", role = "admin", secret = "a-token-of-this-test" }]"#;
+    let key = r#"webhooks.keys=[{ id = 1, secret = "32 to 1024 characters, like those of: openssl rand -base64 32" }]"#;
+    for (setting, says) in
+        [(token, "needs webhooks.keys"), (key, "example"), ("peers.secret=choose one that nobody can guess", "example")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let data = format!("node.data_dir={}", dir.path().display());
+        let init = || onceward(&["init", "--set", &data, "--set", setting]);
+        assert!(!init().status.success() && stderr(&init()).contains(says), "{setting}");
+        assert!(onceward(&["init", "--set", &data]).status.success() && init().status.success());
+    }
+}

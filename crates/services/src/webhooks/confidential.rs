@@ -4,32 +4,33 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use onceward_core::webhooks::{EndpointSpec, Headers, SealedSecret, Secret, split_password, unmask_password};
+use onceward_core::webhooks::{EndpointSpec, Headers, SealedSecret, Secret, origin, split_sealed};
 use onceward_dispatch::{SecretPurpose, SigningKey, VaultError};
 use onceward_http::problem::Problem;
 use tracing::error;
 
 use crate::Services;
 
-/// Masks the password in a URL, and returns it encrypted. Returns `None` if the URL has no password, or an already
-/// masked one.
-pub fn encrypt_url_password(services: &Services, url: &mut String) -> Option<SealedSecret> {
-    let (shown, password) = split_password(url);
-    let sealed = services.vault.seal(SecretPurpose::Password, password?.as_bytes());
-    *url = shown.into_owned();
-    Some(sealed)
+/// Encrypts the password and the path of the URL that a caller has given. A masked password stands for that of the
+/// `stored` endpoint, if the rest of the URL is the same.
+pub fn encrypt_url(services: &Services, spec: &mut EndpointSpec, stored: Option<&EndpointSpec>) {
+    if let Some(stored) = stored.filter(|stored| spec.has_masked_password() && shown_url(services, stored) == spec.url)
+    {
+        spec.url.clone_from(&stored.url);
+    }
+    spec.seal_url(services.node.format(), |secret| services.vault.seal(SecretPurpose::Password, secret));
 }
 
-/// Encrypts the path of a chat's URL.
-pub fn encrypt_secret_path(services: &Services, spec: &mut EndpointSpec) {
-    spec.seal_path(|path| services.vault.seal(SecretPurpose::Password, path));
-}
-
-/// Restores the whole URL of a chat, for those who may edit its endpoint. If its key is lost, they see the origin, so
-/// that they can still find the endpoint and give it a new URL.
+/// Restores the path of an endpoint's URL, for those who may read the endpoint. If its key is lost, they see the origin,
+/// so that they can still find the endpoint and give it a new URL.
 pub fn decrypt_secret_path(services: &Services, spec: &mut EndpointSpec) {
-    if let Some(Ok(path)) = spec.sealed_path().map(|path| services.vault.open(SecretPurpose::Password, path)) {
-        spec.url = unmask_password(&spec.url, &String::from_utf8_lossy(&path));
+    spec.url = shown_url(services, spec);
+}
+
+fn shown_url(services: &Services, spec: &EndpointSpec) -> String {
+    match spec.sealed_path().map(|sealed| services.vault.open(SecretPurpose::Password, sealed)) {
+        Some(Ok(value)) => format!("{}{}", origin(&spec.url), split_sealed(&String::from_utf8_lossy(&value)).1),
+        _ => spec.url.clone(),
     }
 }
 

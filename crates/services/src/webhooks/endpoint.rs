@@ -23,12 +23,12 @@ use url::Url;
 use utoipa::ToSchema;
 
 use super::{
-    confidential::{encrypt_headers, encrypt_secret_path, encrypt_signing_key, encrypt_url_password},
+    confidential::{encrypt_headers, encrypt_signing_key, encrypt_url},
     credentials,
     fields::{self, BodyKind, HeadersIn, MetadataIn, RemovableFieldPatch, SetIn, parse_removable},
     options::{self, OAuthBody, OptionsIn},
     problems::invalid_field_problem,
-    request::{ResourceOwner, submit_action},
+    request::{ResourceOwner, run_query, submit_action},
     second_signature::{self, SecondSignatureBody},
     secret,
 };
@@ -366,7 +366,7 @@ pub async fn create(
         return Err(invalid_field_problem(RequestPart::Body, "headers", effect::POLLS));
     }
     effect::check_spec(services, &owner.0, &spec, None, deadline).await?;
-    check_and_encrypt(services, &owner, &mut spec, deadline).await?;
+    check_and_encrypt(services, &owner, (&mut spec, None), deadline).await?;
     let (headers, secret) =
         (encrypt_headers(services, headers), encrypt_signing_key(services, &secret.unwrap_or_else(secret::generate)));
     let retention_us = services.webhooks.retention_us();
@@ -377,11 +377,11 @@ pub async fn create(
     Ok(result)
 }
 
-/// Prepares an endpoint for storing: runs the checks that need the network, and encrypts its password.
+/// Prepares an endpoint for storing in place of `stored`: runs the checks that need the network, and encrypts its URL.
 pub async fn check_and_encrypt(
     services: &Services,
     owner: &ResourceOwner,
-    spec: &mut EndpointSpec,
+    (spec, stored): (&mut EndpointSpec, Option<&EndpointSpec>),
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
     if owner.0 == AppRef::Operational && spec.polled {
@@ -394,8 +394,7 @@ pub async fn check_and_encrypt(
     if !spec.polled {
         check_url_allowed(services, &spec.url, "url", deadline).await?;
     }
-    spec.password = encrypt_url_password(services, &mut spec.url);
-    encrypt_secret_path(services, spec);
+    encrypt_url(services, spec, stored);
     second_signature::check_and_encrypt_signature(services, &owner.0, spec.options.second_signature.as_deref_mut())?;
     options::check_and_encrypt_oauth(services, spec.options.oauth.as_deref_mut(), deadline).await
 }
@@ -409,14 +408,13 @@ pub async fn patch(
     request: Option<RequestIdempotencyKey>,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
-    if let Some(url) = &mut patch.url {
+    if let Some(url) = &patch.url {
         check_url_allowed(services, url, "url", deadline).await?;
-        patch.password = encrypt_url_password(services, url);
     }
-    if let Some(stored) = find(services, &owner.0, &endpoint, deadline).await? {
-        effect::check_patch(services, &owner.0, &patch, &stored.spec, deadline).await?;
-        encrypt_patched_path(services, &mut patch, stored.spec);
-    }
+    let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
+    let stored: EndpointView = run_query(services, query, deadline).await?;
+    effect::check_patch(services, &owner.0, &patch, &stored.spec, deadline).await?;
+    encrypt_patched_url(services, &mut patch, &stored.spec);
     second_signature::check_and_encrypt_signature(
         services,
         &owner.0,
@@ -428,12 +426,15 @@ pub async fn patch(
     submit_action(services, WebhookAction::PatchEndpoint(patch), request, deadline).await
 }
 
-/// Lets a patch store the URL's path encrypted, if the patch sets a chat's URL or makes the endpoint a chat.
-fn encrypt_patched_path(services: &Services, patch: &mut EndpointPatch, stored: EndpointSpec) {
-    let (url, options) = (patch.url.clone().unwrap_or(stored.url), patch.options.clone().apply_to(stored.options));
-    let mut after = EndpointSpec { url, password: None, options, ..stored };
-    encrypt_secret_path(services, &mut after);
-    if after.password.is_some() {
+/// Encrypts the URL that a patch sets, or else the stored one if that is still whole.
+fn encrypt_patched_url(services: &Services, patch: &mut EndpointPatch, stored: &EndpointSpec) {
+    let Some(url) = patch.url.clone().or_else(|| stored.sealed_path().is_none().then(|| stored.url.clone())) else {
+        return;
+    };
+    let options = patch.options.clone().apply_to(stored.options.clone());
+    let mut after = EndpointSpec { url, password: None, options, ..stored.clone() };
+    encrypt_url(services, &mut after, Some(stored));
+    if patch.url.is_some() || after.password.is_some() {
         (patch.url, patch.password) = (Some(after.url), after.password);
     }
 }

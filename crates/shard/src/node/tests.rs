@@ -153,7 +153,7 @@ fn init_first_node(
     data_shards: u16,
 ) -> Result<bootstrap::InitializedCluster, bootstrap::BootstrapError> {
     let store = RocksStore::open(dir, &StoreOptions::default())?;
-    bootstrap::init_cluster(NodeId(1), &store, data_shards, &OsEntropy)
+    bootstrap::init_cluster(NodeId(1), &store, data_shards, None, &OsEntropy)
 }
 
 async fn wait_until(condition: impl Fn() -> bool) -> Result<(), ()> {

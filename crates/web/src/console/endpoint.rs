@@ -13,6 +13,7 @@ use onceward_core::webhooks::{
     AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookAction, WebhookQuery,
 };
 use onceward_http::{audit, auth::AccessRequirement::Either, call::Deadline, problem::Problem};
+use onceward_services::webhooks::confidential::decrypt_secret_path;
 use onceward_services::webhooks::request::{run_query, submit_action};
 use onceward_settings::Permission;
 
@@ -42,10 +43,11 @@ pub async fn show(
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Either(Permission::Webhooks, Permission::Support))?;
     let (services, (owner, endpoint)) = (&console.services, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
-    let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
+    let (owner, mut endpoint): (AppView, EndpointView) = tokio::try_join!(
         run_query(services, WebhookQuery::App { app: AppRef::Id(owner) }, deadline),
         run_query(services, WebhookQuery::Endpoint { app: AppRef::Id(owner), endpoint }, deadline),
     )?;
+    decrypt_secret_path(services, &mut endpoint.spec);
     let deliveries = DeliveryReader { services, owner: owner.id, endpoint: &endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let (messages, attempts, health, notice) = tokio::try_join!(

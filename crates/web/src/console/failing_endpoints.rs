@@ -6,12 +6,14 @@
 use std::{collections::HashSet, time::Duration};
 
 use futures::future::join_all;
+use onceward_core::webhooks::public_url;
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, ListPage,
     PageRequest, QualifiedInboxName, WebhookQuery,
 };
 use onceward_dispatch::{FailingEndpoint, SlowedEndpoint};
 use onceward_http::problem::{Code, Problem};
+use onceward_services::webhooks::confidential::decrypt_secret_path;
 use onceward_services::{Services, webhooks::request::run_query};
 use tokio::{sync::Mutex, time::Instant};
 
@@ -113,14 +115,15 @@ async fn recheck_report(
     let app = app_ref(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
-    let found: EndpointView = run_query(services, query, deadline).await?;
+    let mut found: EndpointView = run_query(services, query, deadline).await?;
+    decrypt_secret_path(services, &mut found.spec);
     let page = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
     let last: ListPage<AttemptView> = run_query(services, query, deadline).await?;
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.response.started_wall_ms > report.last_wall_ms
     });
-    if has_recovered || (found.spec.url != report.url && found.spec.public_url() != report.url) {
+    if has_recovered || found.spec.public_url() != public_url(&report.url) {
         return Ok(None);
     }
     let view: AppView = run_query(services, WebhookQuery::App { app }, deadline).await?;
@@ -141,8 +144,9 @@ pub async fn throttled_endpoint_rows(services: &Services) -> (Vec<ThrottledEndpo
         (slowed_endpoints::query_throttled_endpoints(services, None).await, Instant::now() + CHECKS_TIMEOUT);
     let row = async |slowed: &SlowedEndpoint| {
         let (app, endpoint) = (app_ref(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
-        let found: EndpointView =
+        let mut found: EndpointView =
             run_query(services, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
+        decrypt_secret_path(services, &mut found.spec);
         let account = match app {
             AppRef::Operational => None,
             app => Some(run_query::<AppView>(services, WebhookQuery::App { app }, deadline).await.ok()?.account()),

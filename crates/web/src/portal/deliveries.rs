@@ -93,7 +93,7 @@ impl DeliveryReader<'_> {
         EndpointKey { app: self.owner, endpoint: self.endpoint.id }
     }
 
-    /// Returns the endpoint's last attempt, unless that went to a previous URL.
+    /// Returns the endpoint's last attempt, unless that went to another server than the present URL's.
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest_first_page(None, 1)).await?;
         Ok(found.items.pop().filter(|attempt| attempt.response.url == self.endpoint.spec.public_url()))

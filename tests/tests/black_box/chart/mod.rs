@@ -212,6 +212,12 @@ async fn a_job_applies_the_configuration() {
     assert_eq!(release.apply().unwrap(), "update policy api\n  burst: 1000000000 -> 5\nApplied 1 change.\n");
     upgrade(&mut release, "applyJob", json!({ "prune": true })).await;
     assert!(release.apply().unwrap().starts_with("delete policy old\n"));
+    upgrade(&mut release, "configuration", json!("owner: a\npolicies: {api: {rate: 1/s}}")).await;
+    release.apply().unwrap();
+    upgrade(&mut release, "configuration", json!("owner: b\npolicies: {api: {rate: 1/s}}")).await;
+    assert!(release.apply().is_err());
+    upgrade(&mut release, "applyJob", json!({ "force": true })).await;
+    release.apply().unwrap();
 }
 
 #[test]

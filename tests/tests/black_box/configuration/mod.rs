@@ -1,5 +1,6 @@
 //! Tests of `onceward apply`, `diff` and `export`, as a person or a pipeline runs them.
 
+mod deploys;
 mod mistakes;
 mod outages;
 mod overlaps;

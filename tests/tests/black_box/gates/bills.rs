@@ -6,7 +6,8 @@ use super::{
     WAIT_MAX, cluster,
     paid::used,
     run_cases,
-    site::{ANN, Case, GateCluster, TestGate, cases, merged},
+    site::{ANN, Case, GateCluster, TestGate, cases, limited, limited_by_part, merged},
+    tokens::Signer,
     wire::response,
 };
 use crate::{command, until};
@@ -25,6 +26,10 @@ fn all(site: &GateCluster) -> Vec<Case<'_>> {
         background_call_is_refused_at_any_length,
         quota_keeps_thirteen_months_and_never_fewer_by_omission,
         retry_id_counts_only_under_a_quota,
+        request_without_a_part_of_a_quotas_key_bills_no_stranger,
+        invented_keys_and_failures_leave_no_invoice,
+        completed_key_is_replayed_whatever_quotas_and_slots_say,
+        cost_that_never_fits_is_a_refusal,
     ]
 }
 
@@ -180,5 +185,105 @@ async fn retry_id_counts_only_under_a_quota(site: &GateCluster) {
         let result = site.cluster.api(1).try_check(&check).await.unwrap().json()["results"][0].clone();
         assert_eq!((&result["remaining"], &result["on_unavailable"]), (&json!(remaining), &on_unavailable), "{name}");
         site.cluster.api(1).try_check(&merged(check, json!({"request_id": "r1"}))).await.unwrap().expect_status(400);
+    }
+}
+
+/// Returns the keys on this month's invoices.
+fn invoiced(site: &GateCluster, gate: &TestGate) -> Vec<String> {
+    let month = jiff::Timestamp::now().strftime("%Y-%m").to_string();
+    let (_, csv) = command(&site.cluster, 1, &["limit", "export", &gate.name, "--period", &month]);
+    csv.lines()
+        .skip(1)
+        .filter(|line| line.contains(&month))
+        .map(|line| line.split(',').next().unwrap().to_owned())
+        .collect()
+}
+
+async fn request_without_a_part_of_a_quotas_key_bills_no_stranger(site: &GateCluster) {
+    site.cluster.api(1).put_policy_until_in_force("parts", quota("100/month")).await;
+    let (signer, gate) = (Signer::new("k"), site.draft("parts").await);
+    let jwt = json!({"jwks": {"keys": [signer.jwk(json!({}))]}, "audience": "shop"});
+    for (part, refusal) in [("claim.org", 403), ("header.x-org", 400), ("query.org", 400), ("body.org", 400)] {
+        for (anonymous, status) in [(false, refusal), (true, 200)] {
+            let limits = [("many", "account"), ("parts", part)]
+                .map(|(policy, part)| json!({"policy": policy, "key": format!("{{{part}}}")}));
+            let routes =
+                [json!({"path": "/a", "limits": limits, "anonymous": anonymous}), limited("/**", "many", "{account}")];
+            gate.settle(json!({"account": "{claim.sub}", "jwt": jwt, "routes": routes})).await;
+            for request in ["POST /a", "POST /a.json"] {
+                let answer = gate.send(request, &[&signer.bearer()], "{}").await;
+                assert_eq!((answer.status(), answer.text().contains(part)), (status, !anonymous), "{request} {part}");
+            }
+        }
+    }
+    for (anonymous, status) in [(false, 400), (true, 200)] {
+        let route = merged(limited_by_part("/**", "parts", "{header.x-org}"), json!({"anonymous": anonymous}));
+        gate.settle(json!({"routes": [route]})).await;
+        gate.send("GET /", &[], "").await.expect_status(status);
+        gate.send("GET /", &["x-org: acme"], "").await.expect_status(200);
+        assert_eq!(gate.stored().await["routes"][0]["anonymous"] == true, anonymous);
+    }
+    assert_eq!(invoiced(site, &gate), ["acme"]);
+}
+
+async fn invented_keys_and_failures_leave_no_invoice(site: &GateCluster) {
+    site.cluster.api(1).put_policy_until_in_force("strangers", quota("100/month")).await;
+    let gate = site.draft("strangers").await;
+    let mut listing = limited_by_part("/listed", "strangers", "{header.x-org}");
+    listing["limits"][0]["counts"] = json!([401]);
+    gate.settle(json!({"routes": [listing, limited_by_part("/**", "strangers", "{header.x-org}")]})).await;
+    for (path, status) in [("401", 401), ("429", 429), ("500", 500), ("503", 503), ("404", 404), ("listed", 401)] {
+        gate.upstream.answer(&format!("/{path}"), response(status, &[], "{}"));
+        gate.send(&format!("GET /{path}"), &[&format!("x-org: {path}")], "").await.expect_status(status);
+    }
+    until("only work is billed", WAIT_MAX, async || invoiced(site, &gate) == ["404", "listed"]).await;
+}
+
+async fn completed_key_is_replayed_whatever_quotas_and_slots_say(site: &GateCluster) {
+    let api = site.cluster.api(1);
+    api.put_policy_until_in_force("replays", json!({"rate": "5/day"})).await;
+    api.put_policy_until_in_force("last-unit", quota("1/month")).await;
+    api.put_policy_until_in_force("last-credit", quota("0/month")).await;
+    api.put_policy_until_in_force("one-slot", json!({"algorithm": "concurrency", "limit": 1})).await;
+    assert_eq!(command(&site.cluster, 1, &["limit", "credit", "last-credit", "ann", "1", "--id", "a"]).0, 0);
+    for policy in ["last-unit", "last-credit", "one-slot"] {
+        let gate = site.draft(policy).await;
+        let limits = [json!({"policy": policy, "key": "ann"}), json!({"policy": "replays", "key": policy})];
+        gate.settle(json!({"routes": [{"path": "/**", "limits": limits, "idempotency": {}}]})).await;
+        let pay = async |key, body| gate.send("POST /", &[ANN, &gate.key(key)], body).await;
+        pay("a", "1").await.expect_status(200);
+        gate.upstream.hold("/slow");
+        let _slow = match policy {
+            "one-slot" => Some((gate.open(1, "POST /slow", &[ANN], "").await, gate.upstream.held().await)),
+            _ => None,
+        };
+        pay("b", "1").await.expect_status(429);
+        assert_eq!(pay("a", "1").await.expect_status(200).header("idempotent-replayed"), "true", "{policy}");
+        pay("a", "2").await.expect_status(422);
+        // A rate still counts replays.
+        for _ in 0..2 {
+            pay("a", "1").await;
+        }
+        assert_eq!(pay("a", "1").await.expect_status(429).json()["reason"], "rate");
+        assert_eq!(gate.upstream.count("/"), 1);
+    }
+}
+
+async fn cost_that_never_fits_is_a_refusal(site: &GateCluster) {
+    let plans = json!({"pro": {"rate": "99999/min"}});
+    for (name, policy) in
+        [("no-plans", json!({"rate": "10000/min"})), ("plans", json!({"rate": "10000/min", "plans": plans}))]
+    {
+        site.cluster.api(1).put_policy_until_in_force(name, policy).await;
+        let gate = site.draft(&format!("large-{name}")).await;
+        gate.settle(
+            json!({"routes": [{"path": "/**", "limits": [merged(json!({"policy": name, "key": "ann"}), by_usage())]}]}),
+        )
+        .await;
+        let refusal = gate.send("POST /", &[], r#"{"max_tokens": 16000}"#).await.expect_status(429);
+        assert_eq!([refusal.header("retry-after"), refusal.header("x-should-retry")], ["", "false"]);
+        assert!(refusal.text().contains("asking again does not help"));
+        until("it is listed", WAIT_MAX, async || command(&site.cluster, 1, &["limit", "refused"]).1.contains(name))
+            .await;
     }
 }

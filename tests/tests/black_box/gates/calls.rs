@@ -177,6 +177,74 @@ async fn upstream_event_arrives_signed_at_the_accounts_endpoint() {
 }
 
 #[tokio::test]
+async fn a_route_publishes_any_type_unless_it_lists_some_and_a_refused_event_is_reported_whole() {
+    let (cluster, api) = (cluster().nodes(1).start().await, Receiver::start().await);
+    let route = |path, idempotency| json!({"path": path, "idempotency": idempotency});
+    let routes = [
+        route("/any", json!({"required": true})),
+        route("/listed", json!({"required": true, "events": ["other"]})),
+        route("/optional", json!({})),
+    ];
+    put_gate(&cluster, &api, json!(routes)).await;
+    let (node, gate) = (cluster.api(1), cluster.gates().remove(0));
+    let reports = json!({"url": api.url("/reports"), "eventTypes": ["gate.event.refused"]});
+    node.webhooks("POST", "/operational-webhook/endpoint", &reports).await.expect_status(201);
+    let schema = json!({"1": {"type": "object", "required": ["amount"]}});
+    let checked = json!({"name": "checked", "description": "", "schemas": schema, "validatePayloads": true});
+    node.webhooks("POST", "/event-type", &checked).await.expect_status(201);
+    let calls =
+        [("/any", "paid"), ("/any", "checked"), ("/any", "no type"), ("/listed", "paid"), ("/optional", "paid")];
+    for (number, (path, event)) in calls.into_iter().enumerate() {
+        let (headers, body) =
+            (vec![("onceward-event".to_owned(), event.to_owned())], json!({"id": number}).to_string());
+        api.behave(path, Behaviour::AnswerWith { status: 201, headers, body: body.into() });
+        post(&gate, path, &format!("k{number}"), "1").await.unwrap().expect_status(201);
+    }
+    let reports = api.wait("/reports", 4, WAIT_MAX).await;
+    let reports = reports.iter().map(|report| serde_json::from_slice::<Value>(&report.body).unwrap()["data"].take());
+    let reported = BTreeSet::from_iter(reports.map(|data| format!("{} {}", data["key"], data["payload"])));
+    assert_eq!(reported, (1..=4).map(|number| format!(r#""k{number}" {{"id":{number}}}"#)).collect());
+    let account = api.deliveries("/any")[0].header("onceward-account").to_owned();
+    assert_eq!(node.webhooks_get(&format!("/app/{account}/msg")).await.json()["data"][0]["payload"], json!({"id": 0}));
+}
+
+#[tokio::test]
+async fn responses_outlast_75_seconds_without_a_majority_and_a_stopping_node_logs_what_it_drops() {
+    let (mut cluster, upstream) = (cluster().set("gates.stop_timeout_ms", 100).start().await, Upstream::start().await);
+    let spec = json!({ "upstream": upstream.url, "account": "{header.x-api-key|hash}", "routes": payments() });
+    cluster.api(1).put_until_in_force("/v1/gates/shop", &spec).await;
+    upstream.hold("/payments");
+    let gate = cluster.gates().remove(0);
+    let pay_in_outage = async |cluster: &mut Cluster, keys: &[String]| {
+        let paying = join_all(keys.iter().map(|key| post(&gate, "/payments", key, "1")));
+        let (responses, ()) = tokio::join!(paying, async {
+            let calls = join_all(keys.iter().map(|_| upstream.held())).await;
+            cluster.kill_together(&[2, 3]);
+            for mut call in calls {
+                call.write(&response(201, &["onceward-event: payment.created"], "{}")).await;
+            }
+        });
+        responses.into_iter().for_each(|response| drop(response.unwrap().expect_status(504)));
+    };
+    let keys = Vec::from_iter((0..10).map(|number| number.to_string()));
+    pay_in_outage(&mut cluster, &keys).await;
+    sleep(Duration::from_secs(75)).await;
+    [2, 3].into_iter().for_each(|node| cluster.start(node));
+    for key in &keys {
+        until(key, WAIT_MAX, async || post(&gate, "/payments", key, "1").await.unwrap().status == 201).await;
+    }
+    let account = upstream.last("/payments").header("onceward-account");
+    let events = cluster.api(1).webhooks_get(&format!("/app/{account}/msg")).await.json();
+    assert_eq!((events["data"].as_array().unwrap().len(), upstream.count("/payments")), (10, 10));
+
+    pay_in_outage(&mut cluster, &["dropped".to_owned()]).await;
+    cluster.node(1).stop().await;
+    cluster.mark_exited(1);
+    let log = cluster.node(1).log();
+    assert!(log.lines().any(|line| ["ERROR", "dropped", "201", "payment.created"].iter().all(|it| line.contains(it))));
+}
+
+#[tokio::test]
 async fn without_a_quorum_plain_requests_pass_limits_use_on_unavailable_and_keys_fail_closed() {
     // If node 1 has proposed the key to its log, it tries to free it on shutdown until this timeout.
     let (mut cluster, api) = (cluster().set("gates.stop_timeout_ms", 1_000).start().await, Receiver::start().await);

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::{
     cluster,
     site::{ANN, GateCluster, TestGate, limited, merged},
+    wire::response,
 };
 
 async fn store_gate(site: &GateCluster) -> TestGate {
@@ -26,6 +27,17 @@ async fn limit_by_address_refuses_to_guess_behind_a_proxy() {
         gate.send("GET /orders", &[header, ANN], "").await.expect_status(200);
     }
     gate.send("GET /login", &[], "").await.expect_status(200);
+    gate.send("GET /login", &["x-forwarded-for: ::1"], "").await.expect_status(200);
+
+    let by_lookup = site.draft("looking-up").await;
+    let identify = json!({"url": format!("{}/who", by_lookup.upstream.url)});
+    by_lookup
+        .settle(json!({"account": null, "identify": identify, "routes": [limited("/**", "many", "{account}")]}))
+        .await;
+    for (key, status, expected) in [("valid", 200, 200), ("valid", 401, 200), ("unknown", 401, 503)] {
+        by_lookup.upstream.answer("/who", response(status, &[], r#"{"account": "ann"}"#));
+        by_lookup.send("GET /", &[CLIENT, &format!("authorization: Bearer {key}")], "").await.expect_status(expected);
+    }
 
     // Each row has the proxies, their header, a request's headers, and the statuses of two such requests. The proxy's
     // own address is exempt.
@@ -34,6 +46,8 @@ async fn limit_by_address_refuses_to_guess_behind_a_proxy() {
         (vec!["127.0.0.1"], "X-Forwarded-For", vec![CLIENT, "forwarded: for=192.0.2.7"], [200, 429]),
         (vec!["127.0.0.1"], "X-Forwarded-For", vec!["forwarded: for=192.0.2.2"], [503, 503]),
         (vec!["127.0.0.1"], "Forwarded", vec![CLIENT, "forwarded: for=192.0.2.3"], [200, 429]),
+        (vec!["127.0.0.1"], "Forwarded", vec!["forwarded: for=192.0.2.4;proto=https;"], [200, 429]),
+        (vec!["127.0.0.1"], "X-Forwarded-For", vec!["x-forwarded-for: 192.0.2.5, 10.0.0.1"], [503, 503]),
     ] {
         site.cluster.kill(1);
         site.cluster.set(1, "http.trusted_proxies", proxies);

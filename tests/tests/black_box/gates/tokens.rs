@@ -202,7 +202,7 @@ async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &GateClus
         (Signer::ecdsa("k", "ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING), &["ES384"]),
         (Signer::rsa("k").await, &RSA),
     ];
-    signers.extend((0..8).map(|seed| (Signer::ed25519(seed), &["EdDSA"][..])));
+    signers.extend((0..8).map(|seed| (Signer::ed25519(seed), &["EdDSA", "Ed25519"][..])));
     for (number, (mut signer, algorithms)) in signers.into_iter().enumerate() {
         let gate = site.gate(&format!("signed-{number}"), with_keys(&[signer.jwk(json!({}))])).await;
         for algorithm in algorithms {

@@ -63,6 +63,8 @@ async fn a_new_route_must_name_its_inbox_only_if_another_may_have_its_ids() {
         (json!([named("/h/{name}", "h-u")]), 409),
         (json!([other, plain("/h/u")]), 409),
         (json!([route("/github", json!({ "provider": "github" })), plain("/h/u")]), 200),
+        // By now, only its events say that the inbox h-name was for Stripe.
+        (json!([route("/octocat", json!({ "provider": "github", "secrets": [OTHER] })), plain("/h/u")]), 200),
     ] {
         let answer = put_routes(&cluster, &app, routes.clone()).await;
         assert!(answer.status == status, "{routes}: {answer:?}");

@@ -4,7 +4,9 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use memchr::memmem;
 use onceward_tests::{
+    client::ApiClient,
     cluster::Cluster,
+    config::TOKEN,
     receiver::{Behaviour, Receiver},
 };
 use serde_json::json;
@@ -79,6 +81,51 @@ async fn no_file_contains_a_plaintext_secret_when_encryption_keys_are_set() {
             _ => assert!(found.is_empty(), "{found:?}"),
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_path_of_any_url_is_sealed_and_shown_only_to_who_may_read_the_endpoint() {
+    let service = "a-token-of-this-test-with-the-role-service";
+    let tokens =
+        json!([{"name": "a", "secret": TOKEN, "role": "admin"}, {"name": "s", "secret": service, "role": "service"}]);
+    let builder = cluster().nodes(1).set("webhooks.keys", keys(&[1]));
+    let mut cluster = builder.set("auth.tokens", toml::Value::try_from(tokens).unwrap()).start().await;
+    let [admin, service] =
+        [TOKEN, service].map(|token| ApiClient::with_token(cluster.api(1).url, token, [127, 0, 0, 1].into()));
+    let receiver = Receiver::start().await;
+    for (number, (given, shown)) in
+        [("", ""), ("ann@", "ann@"), ("ann:a-password-in-a-url@", "ann:****@")].iter().enumerate()
+    {
+        let (app, path) = (format!("app{number}"), format!("/{number}"));
+        let url = |credentials, rest: &str| receiver.url(rest).replace("//", &format!("//{credentials}"));
+        admin.create_app(&app).await;
+        let secret = format!("{path}?code={CHAT}");
+        let id = admin.create_endpoint_at(&app, &url(given, &secret), &path, json!({})).await.id;
+        let endpoint = format!("/app/{app}/endpoint/{id}");
+        // What a GET shows can be written back.
+        for (method, body) in [("PUT", json!({"url": url(shown, &secret)})), ("PATCH", json!({"description": "a"}))] {
+            assert_eq!(
+                admin.webhooks(method, &endpoint, &body).await.expect_status(200).json()["url"],
+                url(shown, &secret)
+            );
+        }
+        let message = service.publish(&app, "t", &json!({})).await.id;
+        assert_eq!(service.wait_attempts(&app, &message, 1, SOON).await[0]["url"], receiver.url(""));
+        let came = receiver.wait(&path, 1, SOON).await;
+        assert_eq!(came[0].headers.get("authorization").map(|it| it.len()), [None, Some(14), Some(38)][number]);
+        for (api, expected) in [(&service, receiver.url("")), (&admin, url(shown, &secret))] {
+            assert_eq!(
+                api.webhooks_get(&format!("/app/{app}/msg/{message}/endpoint")).await.json()["data"][0]["url"],
+                expected
+            );
+        }
+        let without_path = admin.webhooks("PATCH", &endpoint, &json!({"url": url(given, "")})).await;
+        assert_eq!(without_path.expect_status(200).json()["url"], url(shown, ""));
+    }
+    cluster.stop_all().await;
+    let mut found = BTreeSet::new();
+    search(cluster.dir(), &mut found);
+    assert!(found.is_empty(), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

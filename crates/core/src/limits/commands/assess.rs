@@ -1,5 +1,6 @@
 //! The first phase of a check, a hold and a peek, which evaluates every item before any cost is taken.
 
+use crate::format::Capability;
 use crate::format::Format;
 use crate::limits::bounds::LEASES_OF_ID_MAX;
 use crate::limits::counter::{Claim, ClaimPurpose, Counter, ExpiringAmounts, KeyWithPolicy};
@@ -200,7 +201,10 @@ impl<'a> ItemsOnCounter<'a> {
         };
         let mut counter = view.counter_with_plan(key_with_policy, plan, assignment.anchor)?;
         let has_credits = counter.value.as_quota_mut().is_some_and(|quota| quota.accounting.has_credits());
-        if spec.cost_exceeds_capacity(&effective_limit, self.cost) && !has_credits {
+        if spec.cost_exceeds_capacity(&effective_limit, self.cost)
+            && !has_credits
+            && !view.format()?.supports(Capability::DenialsOfLargeCosts)
+        {
             let (cost, burst) = (self.cost, effective_limit.burst());
             return Err(LimitRefusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
         }

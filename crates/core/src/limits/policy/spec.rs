@@ -134,9 +134,8 @@ impl PolicySpec {
         burst - left
     }
 
-    /// Returns whether a cost exceeds the capacity, and so is the caller's mistake. That never applies with plans or
-    /// billing, where a cost that is too high for one key is normal for another.
-    pub fn cost_exceeds_capacity(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
+    /// Returns whether format 9 rejects a cost as an error, instead of denying it.
+    pub(crate) fn cost_exceeds_capacity(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
         cost > effective_limit.burst() && self.plans.is_empty() && !self.uses_billing()
     }
 

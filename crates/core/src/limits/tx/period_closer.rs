@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::{LimitsTx, LimitsView};
 use crate::{
     codec::keys::{self, Kind, PeriodKey},
+    format::Capability,
     limits::{
         LimitEvent,
         bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
         counter::{KeyWithPolicy, PeriodTally, Quota, ShardDate},
-        policy::{Day, PolicyChain},
+        policy::{Day, PolicyChain, parse_range},
         results::PeriodCharges,
     },
     rows::{RowsError, Table, corruption_error, decode, read},
@@ -34,6 +35,14 @@ struct PeriodCloser {
 impl KeyWithPolicy<'_> {
     pub(crate) fn period_row_key(&self, last_day: Day, epoch: u64) -> Bytes {
         keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
+    }
+
+    /// Returns whether the key can be invoiced. A client's address can't, unless it has a plan, an override or credits.
+    fn is_customer(&self, quota: &Quota) -> bool {
+        parse_range(self.key).is_none()
+            || quota.plan.is_some()
+            || quota.accounting.has_credits()
+            || self.spec().overrides.contains_key(self.key)
     }
 }
 
@@ -78,8 +87,11 @@ impl LimitsTx<'_> {
             })?;
         }
         let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
+        let keeps_all = !self.view().format()?.supports(Capability::OnlyBilledPeriods);
+        let is_customer = key_with_policy.is_customer(quota);
         for tally in &mut quota.accounting.tallies {
-            if keep_periods > 0 && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
+            let is_kept = keep_periods > 0 && (keeps_all || tally.is_billed(is_customer));
+            if is_kept && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
                 tally.clamp_start_to_previous_end(
                     earlier_end_ms.max(self.last_final_end_ms(key_with_policy)?),
                     date_ms,
@@ -87,11 +99,11 @@ impl LimitsTx<'_> {
                 );
             }
             earlier_end_ms = tally.end_ms();
-            let scheduled = (keep_periods > 0 && !is_final(tally))
-                .then(|| (tally.last_day, tally.next_close_check_ms(now, date_ms)));
+            let scheduled =
+                (is_kept && !is_final(tally)).then(|| (tally.last_day, tally.next_close_check_ms(now, date_ms)));
             has_changed |= is_final(tally) || scheduled != tally.scheduled;
             self.reindex_period(key_with_policy, tally, scheduled)?;
-            if keep_periods > 0 && is_final(tally) {
+            if is_kept && is_final(tally) {
                 let (row, count) = (key_with_policy.period_row_key(tally.last_day, tally.first_epoch), tally.count());
                 let of_key = keys::period_by_key(
                     key_with_policy.policy,

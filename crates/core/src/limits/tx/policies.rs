@@ -117,6 +117,19 @@ impl LimitsTx<'_> {
         Ok(quota.map(|chain| KeyWithPolicy { chain: Arc::new(chain), policy, key }))
     }
 
+    /// Works like [`LimitsTx::key_with_policy_generation`], but finds a deleted policy of any kind. It may once have been
+    /// a quota, and become one again.
+    pub(super) fn key_with_restorable_policy<'s>(
+        &mut self,
+        (policy, created_revision): (&'s str, u64),
+        key: &'s str,
+    ) -> Result<Option<KeyWithPolicy<'s>>, RowsError> {
+        match read(self.rows, &keys::deleted_policy_chain(policy, created_revision))? {
+            Some(chain) => Ok(Some(KeyWithPolicy { chain: Arc::new(chain), policy, key })),
+            None => self.key_with_policy_generation((policy, created_revision), key),
+        }
+    }
+
     /// Finds the policy for a settlement or a refund. That is the live policy, unless a deleted quota of the same name
     /// admitted the call instead.
     pub(crate) fn key_with_admitting_policy<'s>(

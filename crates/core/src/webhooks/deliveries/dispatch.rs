@@ -174,7 +174,7 @@ pub fn read_delivery_target(
         return Ok(None);
     }
     let row: Option<EndpointRow> = read(rows, &keys::endpoint(endpoint))?;
-    let Some(mut row) = row.filter(|row| !row.spec.polled) else { return Ok(None) };
+    let Some(row) = row.filter(|row| !row.spec.polled) else { return Ok(None) };
     let app: Option<AppRow> = match endpoint.app {
         AppId::OPERATIONAL => None,
         app => match read(rows, &keys::app(app))? {
@@ -183,7 +183,6 @@ pub fn read_delivery_target(
         },
     };
     let secrets = row.valid_secrets(now);
-    row.spec.split_off_path();
     let EndpointSpec { url, password, rate_limit, disabled, retry_schedule_s, options, .. } = row.spec;
     Ok(Some(DeliveryTarget {
         url,

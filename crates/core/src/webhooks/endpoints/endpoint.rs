@@ -29,6 +29,7 @@ use crate::{
         },
         command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{dispatch::EndpointKey, ordering::DeliveryOrder},
+        endpoints::secret_path::{has_sealed_path, split_sealed},
         rows::{EndpointRow, EndpointState, PreviousSecret},
         transaction::{StoredApp, StoredEndpoint, WebhookTx, find_endpoint_id_by_uid},
     },
@@ -75,7 +76,11 @@ impl EndpointSpec {
     }
 
     fn has_mask_without_password(&self) -> bool {
-        self.password.is_none() && password_range(&self.url).is_some_and(|at| &self.url[at] == PASSWORD_MASK)
+        self.password.is_none() && self.has_masked_password()
+    }
+
+    pub fn has_masked_password(&self) -> bool {
+        password_range(&self.url).is_some_and(|at| &self.url[at] == PASSWORD_MASK)
     }
 }
 
@@ -117,12 +122,14 @@ pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
     }
 }
 
-/// Puts the password back into a URL that [`split_password`] has masked, or the path that was sealed in its place.
-pub fn unmask_password(url: &str, password: &str) -> String {
-    match password_range(url) {
-        Some(at) => format!("{}{password}{}", &url[..at.start], &url[at.end..]),
-        None => format!("{}{password}", origin(url)),
+/// Puts what was sealed back into a stored URL: its password, its path, or both.
+pub fn unmask_password(url: &str, unsealed: &str) -> String {
+    let (password, path) = split_sealed(unsealed);
+    let mut url = if has_sealed_path(url) { format!("{}{path}", origin(url)) } else { url.to_owned() };
+    if let Some(at) = password_range(&url) {
+        url.replace_range(at, password);
     }
+    url
 }
 
 /// Returns the byte range of the password in a URL.
@@ -138,7 +145,7 @@ fn credentials_range(url: &str) -> Option<Range<usize>> {
     Some(start..start + url[start..end].rfind('@')?)
 }
 
-/// Returns the scheme, host and port of a URL. The URL must not contain credentials.
+/// Returns the scheme, host and port of a URL, with its credentials if it has any.
 pub fn origin(url: &str) -> &str {
     let start = url.find("://").map_or(0, |at| at + 3);
     url[start..].find(['/', '?', '#']).map_or(url, |at| &url[..start + at])

@@ -195,7 +195,17 @@ pub(crate) enum OperationalEvent {
         ordering_key: Option<String>,
     },
     #[serde(rename = "gate.event.refused", rename_all = "camelCase")]
-    GateEventRefused { gate: GateName, account: String, event_type: String, reason: String },
+    GateEventRefused {
+        gate: GateName,
+        account: String,
+        event_type: String,
+        reason: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        key: Option<String>,
+        /// The body of the response, if that is JSON.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        payload: Option<Box<serde_json::value::RawValue>>,
+    },
     #[serde(rename = "limit.threshold.reached", rename_all = "camelCase")]
     ThresholdReached {
         policy: String,

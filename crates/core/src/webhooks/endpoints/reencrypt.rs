@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::operational;
 use crate::{
     codec::keys::{self, Kind},
+    format::Format,
     gates::GateName,
     replay,
     rows::{ReadRows, RowsError, Table, decode, read},
@@ -76,7 +77,7 @@ impl SecretReplacement {
 /// Makes a secret path that was stored as a part of the URL one of the row's secrets.
 fn split_off_path(rows: &dyn ReadRows, row: &mut EndpointRow) -> Result<(), RowsError> {
     if !replay::lacks_sealed_paths(rows)? {
-        row.spec.split_off_path();
+        row.spec.split_off_path(Format::load(rows)?);
     }
     Ok(())
 }

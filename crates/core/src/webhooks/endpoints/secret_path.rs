@@ -1,36 +1,75 @@
-//! The URL of a chat is its password. So an endpoint with a preset or a template is stored with only the origin as its
-//! URL, and with the rest sealed as its password. A URL with credentials has a password of its own, and stays as it is.
+//! The path and query of a URL often have a secret. So an endpoint is stored with only the origin as its URL, and with the
+//! rest sealed as its password. If the URL has credentials, [`PATH_MASK`] follows the origin, and the sealed value is the
+//! URL's password followed by the rest.
+//!
+//! Format 9 seals only the paths of endpoints with a preset or a template, and without credentials.
 
-use super::endpoint::{EndpointSpec, has_credentials, origin};
-use crate::sealed::SealedSecret;
+use super::endpoint::{EndpointSpec, has_credentials, origin, split_password};
+use crate::{
+    format::{Capability, Format},
+    sealed::SealedSecret,
+};
+
+pub(super) const PATH_MASK: &str = "/****";
 
 impl EndpointSpec {
-    /// Returns the sealed rest of the URL, from its path on.
+    /// Returns the sealed value that has the rest of the URL. [`split_sealed`] finds that in it.
     pub fn sealed_path(&self) -> Option<&SealedSecret> {
-        self.password.as_ref().filter(|_| !has_credentials(&self.url))
+        self.password.as_ref().filter(|_| has_sealed_path(&self.url))
     }
 
-    /// Returns whether only those who may edit the endpoint may see more than the origin of its URL.
+    /// Returns whether the URL is certain to be a secret, as that of a chat is.
     pub fn has_secret_path(&self) -> bool {
-        self.options.has_custom_body() || self.sealed_path().is_some()
+        self.options.has_custom_body()
     }
 
-    /// Returns the URL as attempts and deliveries show it.
-    pub fn public_url(&self) -> &str {
-        if self.has_secret_path() { origin(&self.url) } else { &self.url }
+    /// Returns the URL as those see it who may not read the endpoint.
+    pub fn public_url(&self) -> String {
+        public_url(&self.url)
     }
 
-    /// Moves a secret path from the URL to the password. The caller makes sure that the cluster can store the result.
-    pub fn seal_path(&mut self, seal: impl FnOnce(&[u8]) -> SealedSecret) {
-        let start = self.public_url().len();
-        if start < self.url.len() && !has_credentials(&self.url) {
-            self.password = Some(seal(self.url.split_off(start).as_bytes()));
+    /// Seals the password and the path of a URL that a caller has given. One whose password is masked stays as it is.
+    pub fn seal_url(&mut self, format: Format, seal: impl FnOnce(&[u8]) -> SealedSecret) {
+        let (masked, password) = split_password(&self.url);
+        let (start, path) = masked.split_at(origin(&masked).len());
+        let seals_all = format.supports(Capability::AllPathsSealed) && !self.polled && !self.is_inbox();
+        let (url, secret) = match (has_credentials(start), password) {
+            (false, _) if seals_all || (self.has_secret_path() && !path.is_empty()) => {
+                (start.to_owned(), path.to_owned())
+            }
+            (true, None) if self.has_masked_password() => return,
+            (true, _) if seals_all => {
+                (format!("{start}{PATH_MASK}"), format!("{}{path}", password.unwrap_or_default()))
+            }
+            (_, Some(password)) => (masked.to_string(), password.to_owned()),
+            (_, None) => return,
+        };
+        (self.url, self.password) = (url, Some(seal(secret.as_bytes())));
+    }
+
+    /// Moves the path of an endpoint that was stored with its whole URL to the password, where no key is at hand.
+    pub(crate) fn split_off_path(&mut self, format: Format) {
+        if self.password.is_none() && self.url.len() > origin(&self.url).len() {
+            self.seal_url(format, |path| SealedSecret::Clear(path.to_vec().into()));
         }
     }
+}
 
-    /// Like [`EndpointSpec::seal_path`], for an endpoint that was stored with its whole URL, where no key is at hand.
-    pub(crate) fn split_off_path(&mut self) {
-        self.seal_path(|path| SealedSecret::Clear(path.to_vec().into()));
+/// Returns whether the password of an endpoint with this stored URL has the URL's path.
+pub(super) fn has_sealed_path(url: &str) -> bool {
+    !has_credentials(url) || url[origin(url).len()..] == *PATH_MASK
+}
+
+/// Splits an unsealed value into the URL's password, and the rest of the URL.
+pub fn split_sealed(value: &str) -> (&str, &str) {
+    value.split_at(value.find(['/', '?', '#']).unwrap_or(value.len()))
+}
+
+/// Returns the scheme, host and port of an endpoint's URL. That of an inbox has no secret, and stays whole.
+pub fn public_url(url: &str) -> String {
+    match origin(url).split_once("://") {
+        Some((scheme @ ("http" | "https"), rest)) => format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or(rest)),
+        _ => url.to_owned(),
     }
 }
 

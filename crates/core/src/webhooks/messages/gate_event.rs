@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use super::message::NewMessage;
 use crate::{
     early_exit::EarlyExit,
+    format::{Capability, Format},
     gates::GateName,
     id::{AppId, CreationContext},
+    idempotency::{Body, CompleteCommand, StoredResponse},
     names::Name,
     replay,
     rows::RowsError,
@@ -42,16 +45,19 @@ impl GateEvent {
     pub(crate) fn publish(
         &self,
         tx: &mut WebhookTx<'_>,
-        account: &str,
+        completion: &CompleteCommand,
         creation: CreationContext,
-        retention_us: u64,
     ) -> Result<(), RowsError> {
+        let (account, retention_us) = (completion.account.as_str(), completion.publishing.retention_us);
         let Err(exit) = self.try_to_publish(tx, account, creation, retention_us) else { return Ok(()) };
+        let reported = Format::load(tx.rows)?.supports(Capability::PayloadsOfRefusedEvents).then_some(completion);
         let notice = OperationalEvent::GateEventRefused {
             gate: self.gate.clone(),
             account: account.to_owned(),
             event_type: self.event_type.clone(),
             reason: exit.into_refusal()?,
+            key: reported.map(|completion| completion.key.to_string()),
+            payload: reported.and_then(|completion| json_body(&completion.response)),
         };
         notice.publish(tx, creation, retention_us)
     }
@@ -76,6 +82,11 @@ impl GateEvent {
             })),
         }
     }
+}
+
+fn json_body(response: &StoredResponse) -> Option<Box<RawValue>> {
+    let Body::Text(text) = response.clone().to_uncompressed().ok()?.body else { return None };
+    RawValue::from_string(text).ok()
 }
 
 /// Creates the application of an account that has none.

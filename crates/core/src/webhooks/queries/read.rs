@@ -32,7 +32,7 @@ use crate::{
         endpoints::{
             endpoint::{EndpointView, origin},
             operational,
-            secret_path::mask_secret_path,
+            secret_path::{mask_secret_path, public_url},
         },
         messages::{message::MessageView, payload},
         receiving::{inbox, received_request::ReceivedRequest},
@@ -422,7 +422,7 @@ fn list_message_attempts(
         let row: AttemptRow = decode(key, value)?;
         let is_wanted =
             endpoint.is_none_or(|endpoint| row.endpoint == endpoint) && filter.matches(rows, app, message, &row)?;
-        is_wanted.then(|| Ok((row.view_in_app(rows, app, message, id)?, 0))).transpose()
+        is_wanted.then(|| Ok((row.view(message, id), 0))).transpose()
     })?)
 }
 
@@ -443,7 +443,7 @@ fn list_endpoint_attempts(
         let bytes = attempt.len();
         let attempt: AttemptRow = decode(&row, &attempt)?;
         let is_wanted = filter.matches(rows, app, message, &attempt)?;
-        Ok(is_wanted.then(|| (attempt.view(found.row.spec.has_secret_path(), message, id), bytes)))
+        Ok(is_wanted.then(|| (attempt.view(message, id), bytes)))
     })?)
 }
 
@@ -472,28 +472,13 @@ impl AttemptFilter {
 }
 
 impl AttemptRow {
-    fn view_in_app(
-        self,
-        rows: &dyn ReadRows,
-        app: AppId,
-        message: MessageId,
-        id: Id,
-    ) -> Result<AttemptView, RowsError> {
-        let key = EndpointKey { app, endpoint: self.endpoint };
-        let spec = match read::<EndpointRow>(rows, &keys::endpoint(key))? {
-            Some(row) => Some(row.spec),
-            None => read::<EndpointView>(rows, &keys::deleted_endpoint(key))?.map(|deleted| deleted.spec),
-        };
-        Ok(self.view(spec.is_some_and(|spec| spec.has_secret_path()), message, id))
-    }
-
-    /// An attempt has the whole URL if it is older than the sealing of paths, or than its endpoint's preset or
-    /// template.
-    fn view(self, has_secret_path: bool, message: MessageId, id: Id) -> AttemptView {
+    /// An attempt that an earlier release has stored may have the whole URL.
+    fn view(self, message: MessageId, id: Id) -> AttemptView {
         let AttemptRow { endpoint, status, is_resend, response: mut answer } = self;
-        if has_secret_path {
-            let path = answer.url.split_off(origin(&answer.url).len());
-            mask_secret_path(&mut answer.body, &path);
+        let public = public_url(&answer.url);
+        if public != answer.url {
+            mask_secret_path(&mut answer.body, &answer.url[origin(&answer.url).len()..]);
+            answer.url = public;
         }
         AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_resend, response: answer }
     }
@@ -507,7 +492,7 @@ fn get_attempt(
 ) -> ReadResult<AttemptView> {
     let (message, _) = find_message(rows, app, message)?;
     let row: Option<AttemptRow> = read(rows, &keys::attempt(app, message, attempt))?;
-    Ok(row.ok_or(MissingObject::Attempt)?.view_in_app(rows, app, message, attempt.0)?)
+    Ok(row.ok_or(MissingObject::Attempt)?.view(message, attempt.0))
 }
 
 fn list_deliveries(

@@ -2,6 +2,8 @@
 //! introduced their format. Otherwise replicas of two builds would diverge, and so would a log that is replayed after
 //! an upgrade.
 
+use std::panic::catch_unwind;
+
 use bytes::Bytes;
 use onceward_core::{
     cluster::ShardId,
@@ -31,6 +33,7 @@ const ZONES: [(&str, i32); 3] = [("UTC", 0), ("Asia/Tokyo", 32_400), ("Pacific/H
 struct History {
     dice: SeededRng,
     shard: Shard,
+    is_checked: bool,
     has_plans: bool,
     has_ledger: bool,
     has_purchases: bool,
@@ -40,7 +43,7 @@ struct History {
 }
 
 impl History {
-    fn hash_of(format: Format, seed: u64) -> Bytes {
+    fn hash_of(format: Format, seed: u64, is_checked: bool) -> Bytes {
         let (mut dice, has_plans) = (SeededRng::new(seed), format >= Format::THREE);
         let all = ["token_bucket", "sliding_window", "calendar", "concurrency"];
         let has_purchases = format >= Format::FIVE;
@@ -52,6 +55,7 @@ impl History {
         let mut history = History {
             dice,
             shard,
+            is_checked,
             has_plans,
             has_ledger,
             has_purchases,
@@ -87,11 +91,10 @@ impl History {
         }
     }
 
-    /// Applies an entry. From format 8 on, the kit would also require a scheduled row for each open period. The
-    /// releases lack some in these histories, and their rows are pinned as they are.
+    /// Applies an entry. The kit then checks the rows, unless the history is only hashed.
     fn apply(&mut self, commands: Vec<Command>) -> Vec<Reply> {
         let shard = &mut self.shard;
-        if Format::load(&shard.rows).unwrap() < Format::EIGHT {
+        if self.is_checked {
             return shard.apply_all(commands);
         }
         let entry = EntryBatch { stamp: ShardTime(shard.now), commands, term: shard.term };
@@ -253,11 +256,22 @@ impl History {
 
 #[test]
 fn random_limit_histories_give_the_same_results_as_in_each_formats_release() {
-    let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
+    let line = |(format, seed)| {
+        (format!("format {format}, seed {seed}"), History::hash_of(format, seed, format < Format::EIGHT))
+    };
     let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
     for format in [Format::FOUR, Format::FIVE, Format::SIX, Format::SEVEN, Format::EIGHT, Format::NINE] {
         let lines: Vec<_> = (0..200).map(|seed| line((format, seed))).collect();
         assert_golden(&format!("format-{format}/histories.hex"), &lines);
     }
+}
+
+#[test]
+fn the_kit_finds_no_new_fault_in_the_histories_of_a_served_format() {
+    let faulty = |format| {
+        Vec::from_iter((0..200).filter(|&seed| catch_unwind(|| History::hash_of(format, seed, true)).is_err()))
+    };
+    // Format 9 drops a quota's row while its policy is a deleted rate, and a released format never changes.
+    assert_eq!([Format::NINE, Format::TEN].map(faulty), [vec![98], vec![]]);
 }

@@ -18,7 +18,7 @@ fn format_9_postpones_deliveries_and_seals_paths() {
     shard.apply(RaiseFormat { to: Format::NINE }.into());
     let mut chat = catch_all_endpoint();
     (chat.url, chat.options.preset) = ("https://chat.example/T0/secret".to_owned(), Some(Preset::Slack));
-    chat.seal_path(|path| sealed(str::from_utf8(path).unwrap()));
+    chat.seal_url(Format::NINE, |path| sealed(str::from_utf8(path).unwrap()));
     let (endpoint, message) = (shard.endpoint(chat), shard.publish(message("{}")));
     let postponed = outcome(endpoint, message, 0, DeliveryVerdict::Postponed { after_us: 300_000_000 });
     let command = Command::from(shard.recording(vec![postponed.clone()]));

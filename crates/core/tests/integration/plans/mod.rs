@@ -3,6 +3,7 @@
 mod bans;
 mod crashes;
 mod credits;
+mod customers;
 mod dates;
 mod deletions;
 mod edits;

@@ -26,8 +26,14 @@ impl IdempotentRequest {
         event_type: &str,
         response: &BufferedResponse,
     ) -> Result<NewMessage, String> {
-        let listed = self.spec.events.iter().find(|listed| listed.as_str() == event_type);
-        let event_type = listed.ok_or("the route doesn't list this type in idempotency.events")?.clone();
+        // A request without a key would lose the event.
+        if self.spec.events.is_empty() && !self.spec.required {
+            return Err("the route's idempotency needs required: true".to_owned());
+        }
+        let event_type = Name::parse(event_type).map_err(|error| format!("its type {error}"))?;
+        if !self.spec.events.is_empty() && !self.spec.events.contains(&event_type) {
+            return Err("the route doesn't list this type in idempotency.events".to_owned());
+        }
         // A handler may have set the header before it failed.
         if response.status.is_server_error() {
             return Err("the response is a server error".to_owned());

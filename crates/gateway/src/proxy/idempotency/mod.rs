@@ -6,7 +6,7 @@ mod fingerprint;
 mod relay;
 mod response;
 
-use std::{convert::Infallible, mem, sync::Arc, time::Duration};
+use std::{convert::Infallible, mem, pin::pin, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -20,13 +20,14 @@ use onceward_core::{
     gates::{GateName, GateSpec, IdempotencySpec, RouteMatch},
     idempotency::{
         AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, ExtendCommand,
-        Key, OnLeaseExpiry, Outbox, bounds::TTL_MS_MIN,
+        Key, OnLeaseExpiry, Outbox, RecordState, bounds::TTL_MS_MIN,
     },
+    limits::DenialReason,
 };
 use onceward_gates::{
     Gateway,
     bounds::CALL_LEASE_MS,
-    request::{idempotency_key::key_of, unguessable_id},
+    request::{context::RequestContext, idempotency_key::key_of, unguessable_id},
     upstreams::{
         UpstreamError, UpstreamTarget, build_request,
         idle_timeout::IdleTimeoutBody,
@@ -41,12 +42,12 @@ use onceward_shard::{BeginOutcome, BeginRequest, ServiceError};
 use response::{BufferedResponse, replay};
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
-use tracing::warn;
+use tracing::{error, warn};
 
 use super::{headers, leases::LeaseGuard};
-use crate::bounds::{RETRY_WAIT_MS, WRITE_RETRY_TIMEOUT};
+use crate::bounds::RETRY_WAIT_MS;
 
 /// The header with the attempt's fencing token. The upstream can store it with its writes, and recognise an earlier
 /// attempt by its smaller token.
@@ -81,6 +82,8 @@ pub struct IdempotentRequest {
     pub idle_timeout: Duration,
     pub(super) overtime: Arc<Overtime>,
     pub request: BufferedRequest,
+    /// The refusal of a quota or of slots. With it, the request may only be replayed.
+    pub refusal: Option<Problem>,
 }
 
 type ResponseSender = oneshot::Sender<Result<Response, Problem>>;
@@ -104,6 +107,20 @@ pub fn key_and_settings(
         }
         None => None,
     })
+}
+
+/// Returns whether a request that a quota or slots have refused has a completed key. Its replay would need neither.
+pub async fn is_refused_retry(
+    context: &RequestContext<'_>,
+    matched: &RouteMatch<'_, '_>,
+    account: Option<&Account>,
+    refusal: &Problem,
+) -> bool {
+    let is_waived = [DenialReason::Quota, DenialReason::Slots].iter().any(|it| refusal.reason == Some(it.as_str()));
+    let Some(account) = account.filter(|_| is_waived && matched.idempotency().is_some()) else { return false };
+    let Ok(Some(key)) = key_of(&context.gate.spec, &context.head.headers, false) else { return false };
+    let record = context.gateway.services.node.get_record(account.clone(), key, Instant::now() + DEADLINE).await;
+    matches!(record, Ok(Some(record)) if record.state == RecordState::Completed)
 }
 
 /// Rejects an idempotency key on a WebSocket upgrade, which has no response that could be stored.
@@ -131,6 +148,11 @@ impl IdempotentRequest {
         // the client gets its response.
         let lease_guard = lease_guard.filter(|_| matches!(begun, Ok(BeginOutcome::Started { .. })));
         let answer = match begun {
+            // The stored response has expired since it was found.
+            Ok(BeginOutcome::Started { token, .. }) if let Some(refusal) = self.refusal.take() => {
+                drop(lease_guard);
+                return self.release_key_and_respond(token, client, Err(refusal)).await;
+            }
             Ok(BeginOutcome::Started { token, .. }) => {
                 // The body counts against the node's budget, so it must not stay for as long as the call does.
                 let body = mem::take(&mut self.request.body);
@@ -217,8 +239,7 @@ impl IdempotentRequest {
         let call = self.with_lease_renewal(token, self.call_upstream(token, body, lease_guard));
         let result = match self.overtime.watch(call, time_out).await {
             Ok(answer) if self.spec.status_releases_key(answer.status.as_u16()) => {
-                self.release_key(token).await;
-                Ok(answer.into())
+                return self.release_key_and_respond(token, client, Ok(answer.into())).await;
             }
             Ok(answer) if matches!(answer.status.as_u16(), 502..=504) => Err(self.expire_lease(token).await),
             Ok(answer) if answer.is_stream() => return self.stream_and_store(token, answer, client).await,
@@ -234,8 +255,7 @@ impl IdempotentRequest {
                 Err(UpstreamError::Unmetered.into())
             }
             Err(UpstreamError::NotSent) => {
-                self.release_key(token).await;
-                Err(UpstreamError::NotSent.into())
+                return self.release_key_and_respond(token, client, Err(UpstreamError::NotSent.into())).await;
             }
         };
         let _ = client.send(result);
@@ -331,11 +351,18 @@ impl IdempotentRequest {
         UpstreamError::OutcomeUnknown.into()
     }
 
-    /// Frees the key because the upstream did nothing, so that the next request with it counts as the first.
-    async fn release_key(&self, token: u64) {
+    /// Frees the key because the upstream did nothing, so that the next request with it counts as the first. The
+    /// client waits for that only until the deadline.
+    async fn release_key_and_respond(&self, token: u64, client: ResponseSender, response: Result<Response, Problem>) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let abandon = AbandonCommand { account, key, token, retires: true };
-        retry_abandon(|deadline| self.gateway.services.node.abandon(abandon.clone(), deadline)).await;
+        let mut releasing =
+            pin!(retry_abandon(|deadline| self.gateway.services.node.abandon(abandon.clone(), deadline)));
+        let is_released = timeout(DEADLINE, &mut releasing).await.is_ok();
+        let _ = client.send(response);
+        if !is_released {
+            releasing.await;
+        }
     }
 
     fn complete_command(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
@@ -348,13 +375,15 @@ impl IdempotentRequest {
         CompleteCommand { account, key, token, response: response.into(), wall_ms: 0, publishing, trace: None }
     }
 
-    /// Stores the response, retrying while the outcome is unknown. `notify` is called once: with the result, or with an
+    /// Stores the response, retrying for as long as the node runs. `notify` is called once: with the result, or with an
     /// error if that is still unknown at the deadline.
     async fn store_response(&self, command: CompleteCommand, notify: impl FnOnce(Result<(), Problem>)) {
         let (begun, mut waiting) = (Instant::now(), Some(notify));
-        while begun.elapsed() < WRITE_RETRY_TIMEOUT {
+        let unstored = UnstoredResponse { gate: &self.gate, command: &command };
+        loop {
             let reply = self.gateway.services.node.complete(command.clone(), Instant::now() + DEADLINE).await;
             if let Ok(reply) = reply {
+                mem::forget(unstored);
                 let Some(notify) = waiting else { return };
                 return notify(match reply {
                     CompleteReply::Completed { .. } => Ok(()),
@@ -371,16 +400,28 @@ impl IdempotentRequest {
             }
             sleep(RETRY_BACKOFF).await;
         }
-        warn!(gate = %self.gate, "the answer of an API could not be stored; its key stays open");
+    }
+}
+
+/// Logs a response if it is dropped, which happens when the node stops before the response is stored.
+struct UnstoredResponse<'c> {
+    gate: &'c GateName,
+    command: &'c CompleteCommand,
+}
+
+impl Drop for UnstoredResponse<'_> {
+    fn drop(&mut self) {
+        let CompleteCommand { account, key, response, publishing, .. } = self.command;
+        let status = response.clone().to_uncompressed().ok().map(|response| response.status);
+        let event = publishing.event.as_ref().map(|event| event.event_type.as_str());
+        let (gate, account, key) = (self.gate.as_str(), account.as_str(), key.as_str());
+        error!(gate, account, key, status, event, "the node stops before the response of this key is stored");
     }
 }
 
 /// Calls `abandon` with a deadline until the shard has replied, or can't take that command.
 async fn retry_abandon<F: Future<Output = Result<AbandonReply, ServiceError>>>(abandon: impl Fn(Instant) -> F) {
-    let until = Instant::now() + WRITE_RETRY_TIMEOUT;
-    while let Err(ServiceError::Unavailable { .. } | ServiceError::Unknown) = abandon(Instant::now() + DEADLINE).await
-        && Instant::now() < until
-    {
+    while let Err(ServiceError::Unavailable { .. } | ServiceError::Unknown) = abandon(Instant::now() + DEADLINE).await {
         sleep(RETRY_BACKOFF).await;
     }
 }

@@ -122,8 +122,8 @@ impl CallProgress {
         // A status that `counts` lists is charged even if it says that the call has failed.
         let failure = self.status.filter(|status| status.as_u16() >= 300 && options.counts.is_empty());
         let (reading, text, is_final) = match options.settle {
-            // A limit behind the gate has refused the request.
-            None if failure == Some(StatusCode::TOO_MANY_REQUESTS) => return 0,
+            // The upstream doesn't know the caller, has refused the request by a limit, or has failed.
+            None if failure.is_some_and(|status| matches!(status.as_u16(), 401 | 429 | 500..)) => return 0,
             None => return estimate,
             Some(_) if self.is_request_broken => return 0,
             Some(CostSource::Header) => (self.header, 0, self.status.is_some()),

@@ -35,6 +35,8 @@ pub enum BootstrapError {
     Directory(String),
     #[error("data_shards is {0}, allowed are 1 to {DATA_SHARDS_MAX}")]
     DataShards(u16),
+    #[error("no cluster was created: {0}")]
+    Settings(&'static str),
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -49,11 +51,12 @@ pub struct InitializedCluster {
 }
 
 /// Implements `onceward init`: marks the data directory as that of the bootstrap node, unless it already belongs to a
-/// cluster.
+/// cluster. With an `objection`, it founds none.
 pub fn init_cluster(
     node: NodeId,
     store: &dyn Store,
     data_shards: u16,
+    objection: Option<&'static str>,
     entropy: &dyn Entropy,
 ) -> Result<InitializedCluster, BootstrapError> {
     if !(1..=DATA_SHARDS_MAX).contains(&data_shards) {
@@ -68,6 +71,7 @@ pub fn init_cluster(
             Membership::Founder { cluster_id, data_shards }
             | Membership::Member { manifest: Manifest { cluster_id, data_shards, .. } },
         ) => Ok(InitializedCluster { cluster_id, data_shards, is_new: false }),
+        Some(Membership::Empty) | None if let Some(why) = objection => Err(BootstrapError::Settings(why)),
         Some(Membership::Empty) | None => {
             let cluster_id = entropy.nonce();
             Identity::new(node, Membership::Founder { cluster_id, data_shards }, entropy).save(store)?;

@@ -116,6 +116,10 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     for name in ["keep_periods", "notify_below"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), parse_number_or_string(one(name)));
     }
+    // The default of monthly and weekly quotas follows a new unit, unless the field was edited.
+    if matches!(stored["keep_periods"].as_u64(), Some(13 | 57)) && policy["keep_periods"] == stored["keep_periods"] {
+        policy.remove("keep_periods");
+    }
     if form.has("ban_ms") && !matches!(algorithm, "calendar" | "concurrency") {
         let ban =
             if ["", "0"].contains(&one("ban_ms")) { "".into() } else { parse_ban_duration(one("ban_ms"))?.into() };
@@ -220,6 +224,16 @@ mod tests {
         let stored = json!({ "algorithm": "calendar", "rate": "5/day", "overage": 3, "keep_periods": 12, "plans": plans,
             "notify_at": [], "exempt": [], "overrides": {} });
         assert_eq!(apply_form(&stored, &from_policy(&stored)).unwrap(), stored);
+    }
+
+    #[test]
+    fn default_of_keep_periods_follows_a_new_unit_unless_it_is_edited() {
+        let stored = json!({ "algorithm": "calendar", "rate": "3000/month", "keep_periods": 13 });
+        let saved = |kept: u64| {
+            let form = from_policy(&json!({ "algorithm": "calendar", "rate": "100/day", "keep_periods": kept }));
+            apply_form(&stored, &form).unwrap()["keep_periods"].as_u64()
+        };
+        assert_eq!([13, 30].map(saved), [None, Some(30)]);
     }
 
     #[test]

@@ -91,6 +91,13 @@ impl PeriodTally {
         }
     }
 
+    /// Returns whether the period belongs on an invoice. A key that is no customer has one only if it was a customer
+    /// earlier in the period, or has spent credits or overage.
+    pub(crate) fn is_billed(&self, is_customer: bool) -> bool {
+        let PeriodCharges { charged, prepaid, overage, carried_debt, .. } = self.count();
+        prepaid > 0 || overage > 0 || ((is_customer || self.scheduled.is_some()) && (charged > 0 || carried_debt > 0))
+    }
+
     pub(super) fn billed_plan(&self) -> BilledPlan {
         BilledPlan { name: self.count.plan.clone(), limit: self.count.limit }
     }

@@ -370,21 +370,15 @@ impl CheckCoordinator {
         for ((position, item), policy) in part.positions.iter().zip(&part.items).zip(&known) {
             // The policy alone decides exempt and blocked keys, so they don't need the shard, and aren't marked as
             // degraded.
-            let EffectiveRule::Limit(effective_limit) =
-                policy.spec.resolve_rule_without_assignment(&item.key, &item.options.plan)
+            let EffectiveRule::Limit(_) = policy.spec.resolve_rule_without_assignment(&item.key, &item.options.plan)
             else {
                 continue;
             };
-            let (cost, burst) = (item.total_cost_on_counter(&part.items), effective_limit.burst());
             if policy.spec.kind == PolicyKind::Slots
                 && item.options.lease_us.is_none()
                 && self.request.mode != CheckMode::Peek
             {
                 return Err(CheckError::Refused(LimitRefusal::NeedsLease { policy: item.policy.clone() }));
-            }
-            if policy.spec.cost_exceeds_capacity(&effective_limit, cost) {
-                let (policy, key) = (item.policy.clone(), item.key.clone());
-                return Err(CheckError::Refused(LimitRefusal::CostExceedsBurst { policy, key, cost, burst }));
             }
             denied |= policy.spec.on_unavailable == OnUnavailable::Deny;
             self.degraded[*position] = Some(match policy.spec.on_unavailable {

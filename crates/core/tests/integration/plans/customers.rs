@@ -1,0 +1,79 @@
+//! Tests that only a customer's work leaves a period, and that a customer's credits outlast any edit.
+
+use onceward_core::format::Format;
+
+use super::*;
+
+const ADDRESSES: [&str; 3] = ["192.0.2.1", "2001:db8::", "2001:db8::/64"];
+
+fn check_key(shard: &mut Shard, key: &str, cost: u64, plan: Option<&str>) {
+    let item = CheckItem { key: key.into(), ..item(cost, plan, None) };
+    assert!(result_of(shard.check_items(vec![item], None)).allowed, "{key}");
+}
+
+/// Ends January, and returns the keys on its invoices. Each of them must have had its event.
+fn invoiced(shard: &mut Shard) -> Vec<String> {
+    shard.set_date(DATE_MS + 40 * DAY_US / 1_000);
+    shard.idle(DAY_US);
+    let page = shard.periods_page(JANUARY, None, 99);
+    assert!(page.is_complete && page.periods.len() == shard.closed().len());
+    page.periods.into_iter().map(|period| period.key).collect()
+}
+
+#[test]
+fn an_address_is_limited_but_keeps_no_period() {
+    for (format, lines) in [(Format::NINE, 3), (Format::TEN, 0)] {
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[]));
+        for address in ADDRESSES {
+            check_key(&mut shard, address, 10, None);
+            assert!(!shard.checks(&[("api", address, 1)]).allowed);
+        }
+        assert_eq!(invoiced(&mut shard).len(), lines);
+        assert_eq!(shard.rows_of(Kind::Quota), 0);
+    }
+}
+
+#[test]
+fn an_address_with_a_plan_credits_or_overage_is_a_customer() {
+    let mut shard = Shard::dated(quota_keeping_periods(13, "10/month+5", &[("pro", "100/month")]));
+    check_key(&mut shard, "192.0.2.1", 1, Some("pro"));
+    shard.apply(AddCredits { key: "192.0.2.2".into(), ..adding("a", 3, None) }.into());
+    check_key(&mut shard, "192.0.2.2", 13, None);
+    check_key(&mut shard, "192.0.2.3", 11, None);
+    for key in ["192.0.2.4", "192.0.2.5", "ann:192.0.2.6"] {
+        check_key(&mut shard, key, 1, None);
+    }
+    check_key(&mut shard, "192.0.2.4", 1, Some("pro"));
+    check_key(&mut shard, "192.0.2.4", 1, None);
+    assert_eq!(invoiced(&mut shard), ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "ann:192.0.2.6"]);
+}
+
+#[test]
+fn a_period_in_which_every_call_was_free_leaves_no_line() {
+    for (format, then, lines) in [(Format::NINE, 0, 1), (Format::TEN, 0, 0), (Format::TEN, 1, 1)] {
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[]));
+        shard.reserve("r", 5, SECOND);
+        shard.settle_at("r", 0);
+        shard.check_with_id(2, "c");
+        shard.refund(2, "c");
+        shard.check(then);
+        assert_eq!(invoiced(&mut shard).len(), lines, "format {format}");
+    }
+}
+
+#[test]
+fn credits_outlast_the_deletion_of_a_quota_that_has_become_a_rate() {
+    for (format, credits) in [(Format::NINE, 0), (Format::TEN, 500)] {
+        let mut shard = Shard::dated_at(format, quota("10/month", &[]));
+        shard.add_credits("a", 500, None);
+        shard.policy("api", bucket("10/s", &[]));
+        let (from, to) = (shard.revision, shard.revision + 1);
+        let changes = vec![PolicyChange { name: "api".into(), revision: to, policy: None, restorable: vec![1] }];
+        shard.apply(CopyPolicies { from, to, changes }.into());
+        shard.revision = to;
+        shard.idle(2 * DAY_US);
+        shard.policy("api", bucket("10/s", &[]));
+        shard.policy("api", quota("10/month", &[]));
+        assert_eq!(shard.peek(0).remaining, 10 + credits, "format {format}");
+    }
+}
