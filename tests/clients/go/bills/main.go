@@ -20,7 +20,8 @@ func main() {
 	team := func(r *http.Request) string { return r.Header.Get("x-team") }
 	user := func(r *http.Request) string { return r.Header.Get("x-user") }
 	tokens := map[string]func(*http.Request) int64{"tokens": func(*http.Request) int64 { return 4000 }}
-	app := client.Idempotency(onceward.IdempotencyOptions{Account: team})(http.HandlerFunc(chat))
+	app := client.RateLimit(onceward.RateLimitOptions{Limits: []string{"orders"}, Key: team})(http.HandlerFunc(chat))
+	app = client.Idempotency(onceward.IdempotencyOptions{Account: team})(app)
 	app = client.RateLimit(onceward.RateLimitOptions{Limits: []string{"users"}, Key: user})(app)
 	app = client.RateLimit(onceward.RateLimitOptions{Limits: []string{"requests"}, Reserve: tokens, Key: team})(app)
 	app = client.RateLimit(onceward.RateLimitOptions{Limits: []string{"calls"}, Key: team})(app)

@@ -16,6 +16,7 @@ function layers(header) {
     rateLimit(onceward, "requests", { key: team, reserve: { tokens: 4000 } }),
     rateLimit(onceward, "users", { key: user }),
     idempotency(onceward, { account: team }),
+    rateLimit(onceward, "orders", { key: team }),
   ];
 }
 
@@ -53,7 +54,7 @@ if (NAME === "express") {
   app.listen(PORT, "127.0.0.1");
 } else if (NAME === "fastify") {
   const onRequest = layers((request, name) => request.headers[name]);
-  const preHandler = onRequest.pop();
+  const preHandler = onRequest.splice(-2);
   const app = (await import("fastify")).default().post("/chat", { onRequest, preHandler }, async (request, reply) => {
     const { status, headers, chunks } = await chat(request.query, costOf(request));
     reply.code(status).headers(headers);

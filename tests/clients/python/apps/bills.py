@@ -52,9 +52,10 @@ if NAME == "fastapi":
     from fastapi.responses import Response, StreamingResponse
 
     app, onceward = FastAPI(), AsyncOnceward(NODES)
+    app.add_middleware(asgi.RateLimit, onceward, "orders", key=team)
     app.add_middleware(asgi.Idempotency, onceward, account=team)
-    for limit in reversed(LIMITS):
-        app.add_middleware(asgi.RateLimit, onceward, **limit)
+    for options in reversed(LIMITS):
+        app.add_middleware(asgi.RateLimit, onceward, **options)
 
     @app.post("/chat")
     def in_fastapi(request: Request) -> Response:
@@ -65,9 +66,10 @@ elif NAME == "flask":
     import flask
 
     app, onceward = flask.Flask(__name__), Onceward(NODES)
+    app.wsgi_app = wsgi.RateLimit(app.wsgi_app, onceward, "orders", key=team)
     app.wsgi_app = wsgi.Idempotency(app.wsgi_app, onceward, account=team)
-    for limit in reversed(LIMITS):
-        app.wsgi_app = wsgi.RateLimit(app.wsgi_app, onceward, **limit)
+    for options in reversed(LIMITS):
+        app.wsgi_app = wsgi.RateLimit(app.wsgi_app, onceward, **options)
 
     @app.post("/chat")
     def in_flask() -> flask.Response:
@@ -81,6 +83,8 @@ else:
     from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
     from django.urls import path
 
+    from onceward_client.django import limit
+
     settings.configure(
         ALLOWED_HOSTS=["127.0.0.1"],
         ROOT_URLCONF=__name__,
@@ -91,6 +95,7 @@ else:
         ONCEWARD_IDEMPOTENCY={"account": team},
     )
 
+    @limit("orders", key=team)
     def in_django(request: HttpRequest) -> HttpResponseBase:
         if status := chat(request.GET, request.onceward_cost):
             return HttpResponse("{}", status=status)

@@ -1,5 +1,5 @@
 //! Bills under default options. One table of [`stories`] runs against a gate and each middleware, and in the end the
-//! export must equal the books that the handlers have kept at the bank. A plain quota costs 1 for each run of a handler,
+//! export must equal the books that the handlers have kept at the bank. A plain quota costs 1 for each request that was served,
 //! and a reserved one costs what the handler has reported.
 
 mod servers;
@@ -16,9 +16,9 @@ use onceward_tests::{
     links::{Flow, LinkCondition, NetworkKind, Party},
     node::binary,
 };
-use serde_json::json;
+use serde_json::{Map, json};
 use stories::{COST, Stage};
-use teams::Team;
+use teams::{Books, Team};
 use tokio::{
     process::Command,
     time::{Instant, sleep},
@@ -31,8 +31,9 @@ const DATA_SHARDS: u16 = 3;
 /// The shard of all teams, so that each of them loses its leader in the kill.
 const SHARD: u16 = 1;
 /// The name, algorithm and rate of each policy.
-const POLICIES: [(&str, &str, &str); 4] = [
+const POLICIES: [(&str, &str, &str); 5] = [
     ("calls", "calendar", "10/month"),
+    ("orders", "calendar", "1000/month"),
     ("requests", "calendar", "1000/month"),
     ("tokens", "calendar", "1000000/month"),
     ("users", "token_bucket", "2/hour"),
@@ -46,9 +47,7 @@ async fn the_export_equals_the_books_behind_a_gate_and_each_middleware() {
     let builder = Cluster::builder().data_shards(DATA_SHARDS).network(NetworkKind::Proxies).with_gates();
     // The test is the proxy that has authenticated the team, and that reports the user's address.
     let mut cluster = builder.set("http.trusted_proxies", vec!["127.0.0.1"]).start().await;
-    for (name, algorithm, rate) in POLICIES {
-        cluster.api(1).put_policy_until_in_force(name, json!({ "algorithm": algorithm, "rate": rate })).await;
-    }
+    put_policies(&cluster, &[]).await;
     let javascript = javascript_project(ROOT.as_ref()).await;
     let start = |name| servers::start(name, &cluster, javascript.path());
     let apps = join_all(chosen(&servers::NAMES).into_iter().map(start)).await;
@@ -56,7 +55,9 @@ async fn the_export_equals_the_books_behind_a_gate_and_each_middleware() {
     let teams: Vec<_> = (0..)
         .zip(&stories)
         .flat_map(|(number, story)| apps.iter().map(move |app| Team::new(app, story, number)))
+        .filter(|team| team.story.own_rate.is_none_or(|(policy, _)| servers::applies(team.app, policy)))
         .collect();
+    put_policies(&cluster, &teams).await;
     cluster.wait_leaders_balanced().await;
 
     let nodes = Nodes::of(&mut cluster).await;
@@ -78,6 +79,17 @@ async fn the_export_equals_the_books_behind_a_gate_and_each_middleware() {
     faults.extend(remaining_faults(async || audit(&api, &teams).await).await);
     faults.sort();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+async fn put_policies(cluster: &Cluster, teams: &[Team<'_>]) {
+    for (name, algorithm, rate) in POLICIES {
+        let overrides = Map::from_iter(teams.iter().filter_map(|team| {
+            let (_, rate) = team.story.own_rate.filter(|(policy, _)| *policy == name)?;
+            Some((team.name.clone(), json!({ "rate": rate })))
+        }));
+        let policy = json!({ "algorithm": algorithm, "rate": rate, "overrides": overrides });
+        cluster.api(1).put_policy_until_in_force(name, policy).await;
+    }
 }
 
 /// The roles of the three nodes.
@@ -181,20 +193,20 @@ async fn open_reservations(api: &ApiClient, teams: &[Team<'_>]) -> Vec<String> {
     faults
 }
 
-/// Compares the export with the books.
+/// Compares the export with the books. A team that owes nothing has no line.
 async fn audit(api: &ApiClient, teams: &[Team<'_>]) -> Vec<String> {
-    let [calls, requests, tokens] =
-        [export(api, "calls").await, export(api, "requests").await, export(api, "tokens").await];
+    let exports = join_all(["calls", "requests", "orders", "tokens"].map(|policy| export(api, policy))).await;
     let mut faults = Vec::new();
     for team in teams {
-        let (runs, cost) = team.books();
+        let Books { runs, served, cost } = team.books();
         if runs != team.story.runs {
             faults.push(team.fault(&format!("the handler ran {runs} times instead of {}", team.story.runs)));
         }
-        let billed = [&calls, &requests, &tokens].map(|export| export.get(&team.name).copied().unwrap_or(0));
-        let right = [runs, runs, if servers::applies(team.app, "tokens") { cost } else { 0 }];
+        let billed = Vec::from_iter(exports.iter().map(|export| export.get(&team.name).copied()));
+        let cost = if servers::applies(team.app, "tokens") { cost } else { 0 };
+        let right = [served, served, served, cost].map(|owed| (owed > 0).then_some(owed));
         if billed != right {
-            faults.push(team.fault(&format!("calls, requests and tokens are {billed:?} instead of {right:?}")));
+            faults.push(team.fault(&format!("calls, requests, orders and tokens are {billed:?} instead of {right:?}")));
         }
     }
     faults

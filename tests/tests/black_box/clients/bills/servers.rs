@@ -77,6 +77,7 @@ async fn put_gate(cluster: &Cluster, app: &App) {
         json!({ "policy": "requests", "key": "{account}" }),
         json!({ "policy": "tokens", "key": "{account}", "cost": ESTIMATE, "settle": "openai" }),
         json!({ "policy": "users", "key": "{client}" }),
+        json!({ "policy": "orders", "key": "{account}" }),
     ];
     limits.retain(|limit| applies(app, limit["policy"].as_str().unwrap()));
     let gate = json!({
@@ -92,6 +93,7 @@ fn with_layers(routes: Router, nodes: Vec<String>) -> Router {
     let onceward = Onceward::new(nodes).unwrap();
     let header = |name: &'static str| move |head: &Parts| Some(head.headers.get(name)?.to_str().ok()?.to_owned());
     routes
+        .layer(RateLimit::new(&onceward, "orders").key(header("x-team")))
         .layer(Idempotency::new(&onceward, header("x-team")))
         .layer(RateLimit::new(&onceward, "users").key(header("x-user")))
         .layer(RateLimit::new(&onceward, "requests").reserve("tokens", |_| ESTIMATE).key(header("x-team")))

@@ -23,6 +23,8 @@ pub struct Story {
     /// How often the handler runs.
     pub runs: u64,
     pub steps: Vec<Step>,
+    /// A policy in which the team has a rate of its own.
+    pub own_rate: Option<(&'static str, &'static str)>,
 }
 
 /// A request, and the response that it must get.
@@ -45,7 +47,7 @@ pub struct Step {
 /// Returns the table. A team has 10 calls a month, and a user has 2 an hour.
 pub fn all() -> Vec<Story> {
     use Stage::{AllDown, CheckLost, KillInCheck, KillInHandler, MajorityDown};
-    let story = |name, runs, steps: &[Vec<Step>]| Story { name, runs, steps: steps.concat() };
+    let story = |name, runs, steps: &[Vec<Step>]| Story { name, runs, steps: steps.concat(), own_rate: None };
     let payment = || call().key("order-17");
     vec![
         story("a lost response of a check", 1, &[call().during(CheckLost).times(1)]),
@@ -61,8 +63,18 @@ pub fn all() -> Vec<Story> {
         story("a 400 without a cost", 2, &[error("400").gets(400).times(2)]),
         story("a 503 without a cost", 2, &[error("503").gets(503).times(2)]),
         story("an exception without a cost", 2, &[error("crash").gets(500).times(2)]),
+        story("an invented API key", 2, &[error("401").gets(401).times(2)]),
+        story("a 503 with a cost", 1, &[Step { then: "503", ..call() }.gets(503).times(1)]),
         story("a 400 with a cost", 1, &[Step { then: "400", ..call() }.gets(400).times(1)]),
         story("an error and two replays", 1, &[error("400").key("order-17").gets(400).times(3)]),
+        Story {
+            own_rate: Some(("orders", "1/month")),
+            ..story("retries of the last unit", 1, &[payment().times(3), call().key("order-18").gets(429).times(1)])
+        },
+        Story {
+            own_rate: Some(("tokens", "1000/month")),
+            ..story("an estimate above the whole quota", 0, &[call().gets(429).times(2)])
+        },
         story("a hang-up at [DONE]", 3, &[Step { then: "stream", ..call() }.times(3)]),
         story(
             "the nearest limit",
@@ -108,6 +120,11 @@ fn error(then: &'static str) -> Step {
 }
 
 impl Step {
+    /// Returns whether the handler refuses the caller's credentials, or fails.
+    pub fn does_no_work(&self) -> bool {
+        matches!(self.then, "401" | "503" | "crash")
+    }
+
     fn during(self, stage: Stage) -> Step {
         Step { stage, ..self }
     }

@@ -27,6 +27,15 @@ pub struct Team<'a> {
     ann: String,
 }
 
+/// What a team's handlers have recorded at the bank.
+pub struct Books {
+    pub runs: u64,
+    /// The runs that did their work.
+    pub served: u64,
+    /// The sum of the costs that they have reported.
+    pub cost: u64,
+}
+
 impl<'a> Team<'a> {
     pub fn new(app: &'a App, story: &'a Story, number: usize) -> Team<'a> {
         let name = (0..).map(|suffix| format!("{}-{number}-{suffix}", app.name)).find(|key| is_on_the_shard(key));
@@ -42,10 +51,15 @@ impl<'a> Team<'a> {
         format!("{}:{cost}", self.name)
     }
 
-    /// Returns how often the handler has run, and the sum of the costs that it has reported.
-    pub fn books(&self) -> (u64, u64) {
-        let [free, paid] = [0, COST].map(|cost| self.app.bank.charges(&self.order(cost)) as u64);
-        (free + paid, paid * COST)
+    pub fn books(&self) -> Books {
+        let runs = |account: &str| [0, COST].map(|cost| self.app.bank.charges(&format!("{account}:{cost}")) as u64);
+        let (working, failing) = (runs(&self.name), runs(&self.account_for_failures()));
+        let served = working.iter().sum();
+        Books { runs: served + failing.iter().sum::<u64>(), served, cost: (working[1] + failing[1]) * COST }
+    }
+
+    fn account_for_failures(&self) -> String {
+        format!("{}-failed", self.name)
     }
 
     pub fn fault(&self, what: &str) -> String {
@@ -82,7 +96,8 @@ impl<'a> Team<'a> {
             _ => new_user(),
         };
         let cost = if step.reports_cost { format!("&cost={COST}") } else { String::new() };
-        let target = format!("/chat?team={}&then={}{cost}", self.name, step.then);
+        let account = if step.does_no_work() { self.account_for_failures() } else { self.name.clone() };
+        let target = format!("/chat?team={account}&then={}{cost}", step.then);
         let mut request = match is_gate(self.app) {
             true => self.app.post_to(gate_port, &target).header("host", self.app.name),
             false => self.app.post(&target),
