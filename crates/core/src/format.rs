@@ -23,7 +23,7 @@ pub enum Capability {
     MessageBatches,
     /// A period in which nothing was charged isn't kept, and neither is that of an address that is no customer.
     OnlyBilledPeriods,
-    /// Credits outlast the deletion of a policy that is no quota at the time.
+    /// A quota's rows are still kept or closed while its policy is deleted, and was no quota at the time.
     CreditsOfDeletedRates,
     /// A cost that can never fit is denied like any other, and is no error.
     DenialsOfLargeCosts,
@@ -35,6 +35,10 @@ pub enum Capability {
     AllPathsSealed,
     /// The settings of a deleted policy can be read.
     SettingsOfDeletedPolicies,
+    /// A quota can be refunded for longer than its id is admitted.
+    LateRefunds,
+    /// A quota's rows are reviewed when the offsets of its new time zone arrive.
+    ReviewsOfNewZones,
 }
 
 impl Capability {

@@ -111,7 +111,7 @@ pub async fn refund(
         }
         RefundReply::Forgotten => Err(Problem::not_found(format!(
             "nothing is remembered for request_id {request_id:?} on this policy and key: \
-             it was not admitted there in the last 60 s"
+             it was not admitted there in the last 60 s, or in the last 15 minutes under a quota whose period is still open"
         ))),
         RefundReply::CostMismatch { admitted_cost } => Err(Problem::new(
             Code::FingerprintMismatch,

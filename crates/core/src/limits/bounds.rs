@@ -97,6 +97,9 @@ pub const REMOVED_OVERRIDES_MAX: usize = OVERRIDES_MAX;
 
 /// How long an admitted `request_id` is remembered, so that a retry gets the same result and a refund is possible.
 pub const ADMITTED_ID_US: u64 = 60_000_000;
+/// How long a quota without a lease can be refunded while its period isn't final. That outlasts the timeouts of usual
+/// handlers, which are free if they fail.
+pub const LATE_REFUND_US: u64 = 15 * ADMITTED_ID_US;
 /// How long a coordinator has to finish a hold or an admission. After that, the shard's leader finishes it.
 pub const OVERDUE_US: u64 = 1_000_000;
 /// How long a fenced attempt of a check over several shards stays barred from admission. That is far longer than a

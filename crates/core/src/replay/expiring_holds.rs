@@ -181,7 +181,7 @@ impl EndLegacyHold {
                         (key_with_policy, item),
                         (epoch, item.total_cost_on_counter(&held.items)),
                         result.clone(),
-                    );
+                    )?;
                 }
             }
         }

@@ -47,7 +47,7 @@ async fn message_is_delivered_signed_numbered_and_unchanged_and_its_outcome_is_r
         assert_eq!((attempts[0].endpoint, attempts[0].status), (endpoint, AttemptStatus::Succeeded));
         assert_eq!(
             (attempts[0].response.status_code, attempts[0].response.url.as_str()),
-            (200, receiver.url().as_str())
+            (200, receiver.url().trim_end_matches("/hook"))
         );
     }
     let stats = dispatch.stats();

@@ -172,7 +172,8 @@ fn node_serves_reloads_its_tokens_and_shuts_down_gracefully() {
     fs::write(&secret_file, "the-first-secret\n").unwrap();
     let tokens =
         format!("[[auth.tokens]]\nname = \"ops\"\nrole = \"admin\"\nsecret_file = {:?}", secret_file.to_str().unwrap());
-    let node = RunningNode::start(dir.path(), &tokens);
+    let key = format!("[[webhooks.keys]]\nid = 1\nsecret = \"{}\"", "k".repeat(32));
+    let node = RunningNode::start(dir.path(), &format!("{tokens}\n{key}"));
     let policy = r#"{"rate": "1/h"}"#;
     let check = r#"{"checks": [{"policy": "api", "key": "k"}]}"#;
     assert_eq!(node.status("PUT", "/v1/policies/api", "the-first-secret", policy), Some(201));

@@ -327,7 +327,7 @@ async fn rate_limited_request_gets_429_with_retry_after_and_is_not_forwarded() {
         ("content-encoding: gzip\r\n", "x", "415"),
         ("", r#"{"email": "a", "email": "b"}"#, "400"),
         // Rate limits read up to 64 KiB of a body, however low the setting is.
-        ("", &"x".repeat(65_536), "429"),
+        ("", &format!(r#"{{"email": "a"}}{}"#, " ".repeat(65_536 - 14)), "429"),
         ("", &"x".repeat(65_537), "413"),
     ] {
         assert_eq!(status(&gate.post("/login", headers, body).await), expected);

@@ -198,8 +198,8 @@ async fn the_gates_own_503_uses_up_no_quota(site: &GateCluster) {
         let (quota, slot) = (json!({"policy": calls, "key": "ann"}), json!({"policy": paid.slots, "key": "ann"}));
         let routes = json!([{"path": "/leased", "limits": [quota, slot]}, {"path": "/**", "limits": [quota]}]);
         gate.settle(json!({"routes": routes})).await;
-        gate.upstream.answer("/own", response(503, &[], ""));
-        same(gate.send("GET /own", &[], "").await.status(), 503)?;
+        gate.upstream.answer("/own", response(404, &[], ""));
+        same(gate.send("GET /own", &[], "").await.status(), 404)?;
         gate.settle(json!({"upstream": dead(), "routes": routes})).await;
         for request in ["GET /leased", "GET /plain"] {
             same(gate.send(request, &[], "").await.status(), 503)?;

@@ -367,8 +367,9 @@ impl<'a> CheckAssessment<'a> {
             };
             let epoch = counter.value.epoch();
             if let Some(found) = admitted_id.filter(|_| by == ChargeOrigin::Check) {
-                tx.record_admission(found, (&key_with_policy, item), (epoch, cost), results[item_index].clone());
-                counter.value.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_refund(epoch, taken_at));
+                let until =
+                    tx.record_admission(found, (&key_with_policy, item), (epoch, cost), results[item_index].clone())?;
+                counter.value.as_quota_mut().into_iter().for_each(|it| it.keep_open_for_refund(epoch, taken_at, until));
             }
             if let Some((at, ends_at)) = lease {
                 let claim = Claim { purpose: ClaimPurpose::Lease, epoch, taken_at, ends_at, cost, is_listed };

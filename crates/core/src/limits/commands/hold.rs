@@ -128,13 +128,13 @@ impl EndHold {
             counter.settle(&effective_limit, claim, if self.is_admitted { claim.cost } else { 0 });
             if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
                 let earlier = tx.view().admitted_id(item, request_id)?;
-                tx.record_admission(
+                let until = tx.record_admission(
                     earlier,
                     (key_with_policy, item),
                     (claim.epoch, claim.cost),
                     hold.decision.results[held.item_index].clone(),
-                );
-                counter.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_refund(claim.epoch, tx.now));
+                )?;
+                counter.as_quota_mut().into_iter().for_each(|it| it.keep_open_for_refund(claim.epoch, tx.now, until));
             }
         }
         if found.exists {

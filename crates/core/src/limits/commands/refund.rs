@@ -40,7 +40,7 @@ pub enum RefundReply {
     PolicyNotFound {
         policy: String,
     },
-    /// The counter doesn't know this `request_id`: it was never admitted, or more than 60 s ago.
+    /// The counter doesn't know this `request_id`: it was never admitted, or too long ago.
     Forgotten,
     /// The cost is more than was admitted, or differs from that of an earlier refund of this `request_id`.
     CostMismatch {
@@ -84,13 +84,13 @@ impl RefundCommand {
             None if self.cost <= admitted.cost => {}
             _ => return Ok(RefundReply::CostMismatch { admitted_cost: admitted.cost }),
         }
-        let refund = refund_to_counter(
-            tx,
-            key_with_policy,
-            tx.view().counter(key_with_policy)?,
-            (admitted.epoch, admitted.admitted_at),
-            self.cost,
-        )?;
+        let mut counter = tx.view().counter(key_with_policy)?;
+        let tally = counter.value.as_quota_mut().and_then(|quota| quota.accounting.tally_for_epoch(admitted.epoch));
+        if admitted.is_late(tx.now) && tally.is_none_or(|tally| tally.is_final(tx.now)) {
+            return Ok(RefundReply::Forgotten);
+        }
+        let refund =
+            refund_to_counter(tx, key_with_policy, counter, (admitted.epoch, admitted.admitted_at), self.cost)?;
         tx.put(found.row, &AdmittedId { refund: Some(refund), ..admitted });
         Ok(refund.reply())
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::format::Capability;
 use crate::{
     codec::{self, keys},
     id::Nonce,
@@ -46,8 +47,12 @@ impl SetDate {
         tx.put(keys::DATE.clone(), &date);
         for zone in &self.zones {
             // If the new date was rejected, use the offsets around it only for zones that have none yet.
-            if date.wall_ms == wall_ms || !tx.has_row(&keys::time_zone(&zone.name))? {
+            let is_new = !tx.has_row(&keys::time_zone(&zone.name))?;
+            if date.wall_ms == wall_ms || is_new {
                 tx.put(keys::time_zone(&zone.name), zone);
+            }
+            if is_new && tx.view().format()?.supports(Capability::ReviewsOfNewZones) {
+                tx.review_quotas_in(&zone.name)?;
             }
         }
         tx.reschedule_closer()

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::{AdmittedId, LimitsTx};
 use crate::codec::keys::{self, Kind};
-use crate::format::Capability;
 use crate::limits::bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US};
 use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState, Quota};
 use crate::limits::policy::PolicyKind;
@@ -35,10 +34,7 @@ impl LimitsTx<'_> {
             keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "not a counter's key"))?;
         let quota: Option<Quota> = if Kind::from_key(row) == Some(Kind::Quota) { read(self.rows, row)? } else { None };
         let key_with_policy = match &quota {
-            Some(quota) if self.view().format()?.supports(Capability::CreditsOfDeletedRates) => {
-                self.key_with_restorable_policy((policy, quota.created_revision), key)?
-            }
-            Some(quota) => self.key_with_policy_generation((policy, quota.created_revision), key)?,
+            Some(quota) => self.key_with_restorable_policy((policy, quota.created_revision), key)?,
             None => self.key_with_policy(policy, key)?,
         };
         let Some(key_with_policy) = key_with_policy else { return Ok(None) };

@@ -16,7 +16,7 @@ use crate::{
         LimitEvent,
         bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
         counter::{KeyWithPolicy, PeriodTally, Quota, ShardDate},
-        policy::{Day, PolicyChain, parse_range},
+        policy::{Day, PolicyChain, split_trailing_range},
         results::PeriodCharges,
     },
     rows::{RowsError, Table, corruption_error, decode, read},
@@ -36,17 +36,18 @@ impl KeyWithPolicy<'_> {
     pub(crate) fn period_row_key(&self, last_day: Day, epoch: u64) -> Bytes {
         keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
     }
-
-    /// Returns whether the key can be invoiced. A client's address can't, unless it has a plan, an override or credits.
-    fn is_customer(&self, quota: &Quota) -> bool {
-        parse_range(self.key).is_none()
-            || quota.plan.is_some()
-            || quota.accounting.has_credits()
-            || self.spec().overrides.contains_key(self.key)
-    }
 }
 
 impl LimitsView<'_> {
+    /// Returns whether a key can be invoiced. One that ends in a client's address can't, unless it has an assigned plan, an
+    /// override or credits.
+    fn is_customer(&self, key_with_policy: &KeyWithPolicy<'_>, quota: &Quota) -> Result<bool, RowsError> {
+        Ok(split_trailing_range(key_with_policy.key).is_none()
+            || quota.accounting.has_credits()
+            || key_with_policy.spec().overrides.contains_key(key_with_policy.key)
+            || self.assignment(key_with_policy)?.plan.is_some())
+    }
+
     /// Returns the date up to which all due periods have been closed or removed. It is in the past while the closer
     /// lags.
     pub(crate) fn closed_until_ms(&self) -> Result<u64, RowsError> {
@@ -88,7 +89,7 @@ impl LimitsTx<'_> {
         }
         let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
         let keeps_all = !self.view().format()?.supports(Capability::OnlyBilledPeriods);
-        let is_customer = key_with_policy.is_customer(quota);
+        let is_customer = keeps_all || self.view().is_customer(key_with_policy, quota)?;
         for tally in &mut quota.accounting.tallies {
             let is_kept = keep_periods > 0 && (keeps_all || tally.is_billed(is_customer));
             if is_kept && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
@@ -198,6 +199,19 @@ impl LimitsTx<'_> {
         self.schedule_closer_by(self.now.plus_us(1), None)
     }
 
+    /// Reviews the quotas of a time zone whose offsets have just arrived. A review without them has skipped every row.
+    pub(crate) fn review_quotas_in(&mut self, time_zone: &str) -> Result<(), RowsError> {
+        for (row, chain) in self.rows.scan(Table::State, &Kind::PolicyChain.prefix(), None, usize::MAX)? {
+            let chain: PolicyChain = decode(&row, &chain)?;
+            let policy = str::from_utf8(&row[1..]).map_err(|_| corruption_error(Table::State, &row, "has no name"))?;
+            let has_rows = !self.rows.scan(Table::State, &chain.quota_row_key(policy, ""), None, 1)?.is_empty();
+            if has_rows && chain.spec().kind.calendar().is_some_and(|calendar| calendar.time_zone == time_zone) {
+                self.start_quota_refresh_scan(policy, &chain)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Moves the refresh scan of a policy that is being deleted to a key of its own, so that the scan continues.
     pub(super) fn move_refresh_scan_to_deleted_policy(
         &mut self,
@@ -241,7 +255,7 @@ impl LimitsTx<'_> {
         let PeriodKey { policy, created_revision, last_day, key, epoch } =
             keys::parse_period(row).ok_or_else(|| corruption_error(Table::State, row, "not a period's key"))?;
         // The periods of a purged policy are removed together with its assignments.
-        let Some(key_with_policy) = self.key_with_policy_generation((policy, created_revision), key)? else {
+        let Some(key_with_policy) = self.key_with_restorable_policy((policy, created_revision), key)? else {
             return Ok(());
         };
         match read::<Option<PeriodCharges>>(self.rows, row)?.flatten() {

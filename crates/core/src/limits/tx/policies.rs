@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{LimitsTx, LimitsTxError, LimitsView};
+use crate::format::Capability;
 use crate::limits::bounds::POLICY_NAME_BYTES_MAX;
 use crate::limits::counter::KeyWithPolicy;
 use crate::limits::policy::{Policy, PolicyChain};
@@ -124,10 +125,12 @@ impl LimitsTx<'_> {
         (policy, created_revision): (&'s str, u64),
         key: &'s str,
     ) -> Result<Option<KeyWithPolicy<'s>>, RowsError> {
-        match read(self.rows, &keys::deleted_policy_chain(policy, created_revision))? {
-            Some(chain) => Ok(Some(KeyWithPolicy { chain: Arc::new(chain), policy, key })),
-            None => self.key_with_policy_generation((policy, created_revision), key),
+        let found = self.key_with_policy_generation((policy, created_revision), key)?;
+        if found.is_some() || !self.view().format()?.supports(Capability::CreditsOfDeletedRates) {
+            return Ok(found);
         }
+        let deleted: Option<PolicyChain> = read(self.rows, &keys::deleted_policy_chain(policy, created_revision))?;
+        Ok(deleted.map(|chain| KeyWithPolicy { chain: Arc::new(chain), policy, key }))
     }
 
     /// Finds the policy for a settlement or a refund. That is the live policy, unless a deleted quota of the same name

@@ -272,6 +272,7 @@ fn the_kit_finds_no_new_fault_in_the_histories_of_a_served_format() {
     let faulty = |format| {
         Vec::from_iter((0..200).filter(|&seed| catch_unwind(|| History::hash_of(format, seed, true)).is_err()))
     };
-    // Format 9 drops a quota's row while its policy is a deleted rate, and a released format never changes.
-    assert_eq!([Format::NINE, Format::TEN].map(faulty), [vec![98], vec![]]);
+    // Format 9 drops a quota's row while its policy is a deleted rate, and reviews no row before a new time zone has
+    // arrived. A released format never changes.
+    assert_eq!([Format::NINE, Format::TEN].map(faulty), [vec![98, 116, 119], vec![]]);
 }

@@ -4,7 +4,7 @@ use onceward_core::format::Format;
 
 use super::*;
 
-const ADDRESSES: [&str; 3] = ["192.0.2.1", "2001:db8::", "2001:db8::/64"];
+const ADDRESSES: [&str; 5] = ["192.0.2.1", "2001:db8::", "2001:db8::/64", "shop:192.0.2.1", "org:2001%3Adb8%3A%3A"];
 
 fn check_key(shard: &mut Shard, key: &str, cost: u64, plan: Option<&str>) {
     let item = CheckItem { key: key.into(), ..item(cost, plan, None) };
@@ -22,30 +22,38 @@ fn invoiced(shard: &mut Shard) -> Vec<String> {
 
 #[test]
 fn an_address_is_limited_but_keeps_no_period() {
-    for (format, lines) in [(Format::NINE, 3), (Format::TEN, 0)] {
-        let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[]));
+    for (format, lines) in [(Format::NINE, 5), (Format::TEN, 0)] {
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[("free", "10/month")]));
         for address in ADDRESSES {
-            check_key(&mut shard, address, 10, None);
+            check_key(&mut shard, address, 10, Some("free"));
             assert!(!shard.checks(&[("api", address, 1)]).allowed);
         }
         assert_eq!(invoiced(&mut shard).len(), lines);
-        assert_eq!(shard.rows_of(Kind::Quota), 0);
+        assert_eq!(shard.rows_of(Kind::Period), lines);
     }
 }
 
 #[test]
 fn an_address_with_a_plan_credits_or_overage_is_a_customer() {
     let mut shard = Shard::dated(quota_keeping_periods(13, "10/month+5", &[("pro", "100/month")]));
-    check_key(&mut shard, "192.0.2.1", 1, Some("pro"));
+    let assign = |shard: &mut Shard, key: &str, plan| {
+        let mut command = assigning(plan, AssignmentUpdate::Keep);
+        command.changes[0].key = key.into();
+        shard.apply(command.into());
+    };
+    assign(&mut shard, "192.0.2.1", AssignmentUpdate::Set("pro".into()));
+    check_key(&mut shard, "192.0.2.1", 1, None);
     shard.apply(AddCredits { key: "192.0.2.2".into(), ..adding("a", 3, None) }.into());
     check_key(&mut shard, "192.0.2.2", 13, None);
     check_key(&mut shard, "192.0.2.3", 11, None);
-    for key in ["192.0.2.4", "192.0.2.5", "ann:192.0.2.6"] {
+    for key in ["192.0.2.4", "192.0.2.5"] {
         check_key(&mut shard, key, 1, None);
     }
-    check_key(&mut shard, "192.0.2.4", 1, Some("pro"));
-    check_key(&mut shard, "192.0.2.4", 1, None);
-    assert_eq!(invoiced(&mut shard), ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "ann:192.0.2.6"]);
+    for plan in [AssignmentUpdate::Set("pro".into()), AssignmentUpdate::Remove] {
+        assign(&mut shard, "192.0.2.4", plan);
+        check_key(&mut shard, "192.0.2.4", 1, None);
+    }
+    assert_eq!(invoiced(&mut shard), ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"]);
 }
 
 #[test]
@@ -59,6 +67,33 @@ fn a_period_in_which_every_call_was_free_leaves_no_line() {
         shard.check(then);
         assert_eq!(invoiced(&mut shard).len(), lines, "format {format}");
     }
+}
+
+#[test]
+fn a_slow_failure_is_refunded_until_its_period_is_final() {
+    for (format, minutes, left) in [(Format::NINE, 2, 0), (Format::TEN, 14, 15), (Format::TEN, 16, 0)] {
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[]));
+        shard.add_credits("a", 5, None);
+        shard.check_with_id(15, "c");
+        shard.idle(minutes * 60 * SECOND);
+        assert_eq!(shard.refund(15, "c"), shard.refund(15, "c"));
+        assert_eq!(shard.peek(0).remaining, left, "format {format} after {minutes} minutes");
+    }
+    let mut shard = Shard::dated(quota_keeping_periods(13, "10/month", &[]));
+    shard.add_credits("a", 5, None);
+    shard.check_with_id(15, "c");
+    shard.set_date(DATE_MS + 40 * DAY_US / 1_000);
+    shard.idle(120 * SECOND);
+    assert_eq!((shard.refund(15, "c"), shard.peek(0).remaining), (RefundReply::Forgotten, 10));
+}
+
+#[test]
+fn an_id_passes_for_free_no_longer_than_a_minute_although_it_can_be_refunded() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    shard.check_with_id(4, "c");
+    shard.idle(61 * SECOND);
+    shard.check_with_id(4, "c");
+    assert_eq!(shard.peek(0).remaining, 2);
 }
 
 #[test]

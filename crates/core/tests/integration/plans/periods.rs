@@ -74,7 +74,7 @@ fn a_period_is_final_only_when_nothing_can_change_it() {
         shard.idle(3 * DAY_US);
         assert_eq!(charged(&shard), [(10, false)]);
         shard.end_hold(1, 1, is_admitted);
-        assert_eq!(charged(&shard), [(if is_admitted { 10 } else { 0 }, !is_admitted)], "it can be refunded now");
+        assert_eq!(charged(&shard), Vec::from_iter(is_admitted.then_some((10, false))), "it can be refunded now");
     }
 }
 

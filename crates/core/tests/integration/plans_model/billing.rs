@@ -115,7 +115,7 @@ impl ModelRun {
         self.wait(40 * DAY_US);
         self.shard.idle(0);
         self.compare();
-        let (history, told) = (self.shard.history(), self.shard.closed());
+        let (history, told) = (self.history(), self.shard.closed());
         assert_eq!([self.finals.len(), told.len()], [history.len(); 2]);
         let mut told: Vec<_> =
             told.iter().map(|it| ["charged", "prepaid", "overage"].map(|name| it[name].as_u64().unwrap())).collect();
@@ -268,7 +268,7 @@ impl ModelRun {
         if real > cost {
             let bill = self.bill();
             self.bills[bill].charged += real - cost;
-        } else if let Some(period) = self.shard.history().get(self.bills.len()) {
+        } else if let Some(period) = self.history().get(self.listed_bills().len()) {
             // The estimate had hidden a debt from a purchase of credits. The present period now has prepaid units, and
             // so a bill.
             assert!(real < cost && period.count.prepaid > 0);
@@ -305,21 +305,52 @@ impl ModelRun {
         let reply = self.shard.add_credits(&id.to_string(), 3 * id, expires_ms);
         assert!(matches!(reply, CreditsReply::Added { is_new: said, .. } if said == is_new), "{reply:?}");
         // Credits that pay a debt are spent in the present period, which then has a bill.
-        if self.shard.history().len() > self.bills.len() {
+        if self.history().len() > self.listed_bills().len() {
             assert!(result_of(debt).usage_or_derived().used > 0);
             self.bill();
         }
     }
 
+    /// Returns the key's periods, without open ones that have nothing to bill.
+    fn history(&self) -> Vec<ListedPeriod> {
+        let mut history = self.shard.history();
+        history.retain(|ListedPeriod { count, is_final, .. }| {
+            *is_final || count.charged + count.prepaid + count.overage + count.carried_debt > 0
+        });
+        history
+    }
+
+    /// Returns the positions of the bills that have a line. One without a charge has it only for a debt.
+    fn listed_bills(&self) -> Vec<usize> {
+        let (history, mut listed) = (self.history(), Vec::new());
+        for (at, bill) in self.bills.iter().enumerate() {
+            let is_for_debt = history.get(listed.len()).is_some_and(|ListedPeriod { count, .. }| {
+                (count.charged, count.end_ms) == (0, bill.bounds_ms.1)
+                    && count.prepaid + count.overage + count.carried_debt > 0
+            });
+            listed.extend((bill.charged > 0 || is_for_debt).then_some(at));
+        }
+        listed
+    }
+
     fn compare(&mut self) {
-        let history = self.shard.history();
-        let counts: Vec<_> =
-            history.iter().map(|it| (it.count.charged, (it.count.start_ms, it.count.end_ms))).collect();
-        assert_eq!(counts, self.bills.iter().map(|bill| (bill.charged, bill.bounds_ms)).collect::<Vec<_>>());
-        for (at, period) in history.iter().enumerate() {
+        let (history, listed) = (self.history(), self.listed_bills());
+        let counts = Vec::from_iter(history.iter().map(|it| (it.count.charged, it.count.end_ms)));
+        assert_eq!(
+            counts,
+            Vec::from_iter(listed.iter().map(|&at| (self.bills[at].charged, self.bills[at].bounds_ms.1)))
+        );
+        let mut earlier = None;
+        for (&at, period) in listed.iter().zip(&history) {
+            // A bill without a line need not delay the start of the next.
+            let (start_ms, earlier_end_ms) =
+                (self.bills[at].bounds_ms.0, earlier.map_or(0, |it: usize| self.bills[it].bounds_ms.1));
+            let earliest_ms =
+                if earlier.replace(at) == at.checked_sub(1) { start_ms } else { earlier_end_ms.min(start_ms) };
+            assert!((earliest_ms..=start_ms).contains(&period.count.start_ms), "{period:?} instead of {start_ms}");
             assert!(period.is_final || !self.finals.contains_key(&at));
             if period.is_final {
-                assert!(!self.is_billed || at + 1 < history.len());
+                assert!(!self.is_billed || at + 1 < self.bills.len());
                 assert_eq!(*self.finals.entry(at).or_insert_with(|| period.count.clone()), period.count);
             }
             if self.is_steady && !self.bills[at].was_reset {

@@ -224,6 +224,9 @@ impl ExportScenario {
         assert!(self.shard.periods_page(MAY, None, 1).is_complete && may.iter().all(|line| line.is_final));
         let name = |line: &ListedPeriod| (line.key.clone(), line.count.end_ms);
         for export in &self.exports {
+            // A line that wasn't final is gone if all its calls were refunded.
+            let has_stayed = |line: &&ListedPeriod| line.is_final || may.iter().any(|it| name(it) == name(line));
+            let export = Vec::from_iter(export.iter().filter(has_stayed).cloned());
             assert_eq!(
                 Vec::from_iter(export.iter().map(name)),
                 Vec::from_iter(may.iter().map(name)),
@@ -240,7 +243,7 @@ impl ExportScenario {
             let charged: u64 = self.ledger.iter().filter(|charge| has(line, charge)).map(|charge| charge.units).sum();
             assert_eq!(line.count.charged, charged, "{line:?}");
         }
-        for charge in &self.ledger {
+        for charge in self.ledger.iter().filter(|charge| charge.units > 0) {
             assert_eq!(
                 lines.iter().filter(|line| has(line, charge)).count(),
                 1,

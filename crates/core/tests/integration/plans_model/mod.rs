@@ -338,8 +338,11 @@ impl ModelRun {
         let Some(at) = self.pick(which, |cost| cost.lease.is_none() && cost.hold.is_none()) else { return };
         let (cost, model) = (self.model.costs.remove(at), &mut self.model);
         let reply = self.shard.refund(cost.tokens, &cost.id.to_string());
-        assert_eq!(reply == RefundReply::Forgotten, !cost.is_remembered(model.now_us));
-        if cost.is_remembered(model.now_us) {
+        // A quota takes a late refund unless its period is final, which the model of bills checks.
+        let may_be_late = matches!(model.count, Count::Quota(_)) && model.now_us < cost.taken_at_us + 900 * SECOND;
+        let is_refunded = reply != RefundReply::Forgotten;
+        assert!(is_refunded == cost.is_remembered(model.now_us) || (is_refunded && may_be_late), "{reply:?}");
+        if is_refunded {
             model.give_back(&cost, cost.tokens, cost.taken_at_us);
             model.fire_thresholds(false);
         }

@@ -44,7 +44,7 @@ async fn attempts_use_svix_status_numbers_and_a_delivery_shows_its_next_attempt(
     let failed = &list["data"][1];
     assert!(id(failed).starts_with("atmpt_") && id(failed).len() == 33);
     let expected = json!({"id": id(failed), "endpointId": id(&endpoint), "msgId": id(&message), "status": 2,
-        "url": "https://example.com/hook", "response": "said", "responseStatusCode": 500, "responseDurationMs": 12,
+        "url": "https://example.com", "response": "said", "responseStatusCode": 500, "responseDurationMs": 12,
         "statusText": "fail", "triggerType": 0, "timestamp": "2026-01-02T03:04:05.006Z"});
     assert_eq!(failed, &expected);
     let one = format!("/app/acme/msg/{}/attempt/{}", id(&message), id(failed));

@@ -241,11 +241,12 @@ impl Quota {
         self.accounting.current_tally()
     }
 
-    /// Keeps the period of `epoch` from becoming final for as long as a check that is admitted now can be refunded.
-    pub(crate) fn keep_open_for_refund(&mut self, epoch: u64, now: ShardTime) {
+    /// Keeps the period of `epoch` from becoming final for as long as a check that is admitted now can be retried, and
+    /// its step for as long as it can be refunded.
+    pub(crate) fn keep_open_for_refund(&mut self, epoch: u64, now: ShardTime, refundable_until: ShardTime) {
         let until = now.plus_us(ADMITTED_ID_US);
         self.accounting.tally_for_epoch(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
-        self.accounting.prepaid.journal.keep_until(epoch, until);
+        self.accounting.prepaid.journal.keep_until(epoch, refundable_until);
     }
 
     /// Keeps the period of a claim from becoming final until [`Quota::end_claim`], or until the claim can no longer be
