@@ -63,7 +63,8 @@ pub async fn compare(
             _ => None,
         };
         let policy = entry
-            .map(|entry| report.ok_or_record_errors(&at, parse_entry(&name, stored.or(restored.as_ref()), &entry)))
+            .as_ref()
+            .map(|entry| report.ok_or_record_errors(&at, parse_entry(&name, stored.or(restored.as_ref()), entry)))
             .transpose()?
             .flatten();
         let Some(policy) = policy else {
@@ -84,7 +85,8 @@ pub async fn compare(
         report.writes.extend(change.map(|change| Change { loses, restores, ..change }));
         report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
         report.warn(&at, policy_warnings::denied_exemption_warning(services, &policy).await);
-        report.warn(&at, stored.into_iter().flat_map(|stored| lifted_deny_warnings(&stored.spec, &policy.spec)));
+        report.record_hazards(&at, stored.map(|stored| lifted_blocks(&stored.spec, &policy.spec)).unwrap_or_default());
+        report.warn(&at, kept_blocks(&name, entry.as_ref(), &policy.spec));
         if restores.is_none() {
             report.record_hazards(&at, hazards::of_keys(services, stored, &policy, deadline()).await?);
         }
@@ -129,11 +131,25 @@ fn parse_entry(name: &str, stored: Option<&Policy>, entry: &RawObject) -> Result
     Ok(policies::unstored_policy(name, spec))
 }
 
-/// Returns a warning for each key that a policy edit stops denying.
-fn lifted_deny_warnings(before: &PolicySpec, after: &PolicySpec) -> Vec<String> {
+/// Returns a warning if a policy blocks keys that its entry doesn't list, as after the file's last block was removed.
+fn kept_blocks(name: &str, entry: Option<&RawObject>, after: &PolicySpec) -> Option<String> {
+    let (first, count) = (after.overrides.keys().next()?, after.overrides.len());
+    let is_unlisted = parse_entry(name, None, entry?).is_ok_and(|alone| alone.spec.overrides.is_empty());
+    is_unlisted.then(|| {
+        let first = truncate_for_error(first);
+        format!("keeps the blocks that the file doesn't list ({count}, as of {first:?}); `overrides: {{}}` and --force lift them")
+    })
+}
+
+/// Returns a hazard for each key that a policy edit stops denying. An operator may have blocked it.
+fn lifted_blocks(before: &PolicySpec, after: &PolicySpec) -> Vec<String> {
     let denied = before.overrides.iter().filter(|(_, given)| **given == Override::Deny);
     let lifted = denied.filter(|(key, _)| after.overrides.get(*key) != Some(&Override::Deny));
-    lifted.map(|(key, _)| format!("lifts the deny of the key {:?}", truncate_for_error(key))).collect()
+    lifted
+        .map(|(key, _)| {
+            format!("lifts the deny of the key {:?}; list it in overrides to keep it", truncate_for_error(key))
+        })
+        .collect()
 }
 
 /// Returns a description of the usage counts that a policy edit would lose. Such an edit is reported as an error unless

@@ -232,7 +232,9 @@ impl AssignablePolicies {
         }
         let related = self.related_without(plan).into_iter().map(|policy| &policy.name);
         if let Some(names) = join_non_empty(related, ", ").filter(|_| is_new) {
-            print_notice(&format!("warning: there is no plan {plan} in {names}, so keys get the default there"));
+            print_notice(&format!(
+                "warning: there is no plan {plan} in {names}, so keys get the default there, even a deny"
+            ));
         }
         if has_anchor && !self.all.iter().any(|policy| policy.plans.contains_key(plan) && policy.is_calendar()) {
             print_notice(&format!("warning: no calendar gets the plan {plan}, so its anchors are left out"));

@@ -11,10 +11,13 @@ async fn a_write_without_overrides_keeps_the_blocked_keys() {
     api.put_policy("api", given).await.expect_status(201);
     api.put_policy("api", json!({"rate": "9/min"})).await.expect_status(200);
     assert_eq!(overrides().await, json!({"eve": "deny"}));
-    assert_eq!(shell.with("policies: {api: {rate: 9/min}}", "apply", 0), NO_DIFFERENCE);
-    shell.with("policies: {api: {rate: 8/min}}", "apply", 0);
-    assert_eq!(overrides().await, json!({"eve": "deny"}));
-    shell.with("policies: {api: {rate: 8/min, overrides: {}}}", "apply", 0);
+    for (policy, status) in [("rate: 9/min", 0), ("rate: 8/min", 0), ("rate: 8/min, overrides: {bob: {rate: 1/s}}", 3)]
+    {
+        shell.write("onceward.yaml", &format!("policies: {{api: {{{policy}}}}}"));
+        assert!(shell.run("apply", status).1.contains("eve"), "{policy}");
+        assert_eq!(overrides().await, json!({"eve": "deny"}));
+    }
+    shell.with("policies: {api: {rate: 8/min, overrides: {}}}", "apply --force", 0);
     assert_eq!(overrides().await, json!({}));
 }
 
