@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"sync"
 
 	"onceward/internal/router"
 )
@@ -97,15 +98,20 @@ func (w *endingWriter) noteStatus(status int) {
 	}
 }
 
-// ErrorNoter serves [router.ErrorNoter].
-func (w *endingWriter) ErrorNoter(own http.ResponseWriter) func(status int) {
-	outer := router.ErrorNoter(w.ResponseWriter, own)
-	if outer == nil || !w.onlyRefunds {
+// Postponer serves [router.Postponer]. If no status is ever written, the response is a 200, which needs no refund.
+func (w *endingWriter) Postponer(own http.ResponseWriter) func(router.OnStatus) {
+	postponeOuter := router.Postponer(w.ResponseWriter, own)
+	if postponeOuter == nil || !w.onlyRefunds {
 		return nil
 	}
-	return func(status int) {
-		w.noteStatus(status)
-		outer(status)
+	return func(onStatus router.OnStatus) {
+		settle := sync.OnceFunc(w.beforeEnd)
+		w.beforeEnd = func() {}
+		onStatus(func(status int) {
+			w.noteStatus(status)
+			settle()
+		})
+		postponeOuter(onStatus)
 	}
 }
 

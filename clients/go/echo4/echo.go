@@ -4,7 +4,6 @@ package oncewardecho
 import (
 	"cmp"
 	"context"
-	"errors"
 	"net/http"
 
 	"github.com/labstack/echo/v4"
@@ -44,14 +43,14 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 					err = next(c)
 					return
 				}
-				noteError := router.ErrorNoter(w, response)
-				mustRespond = noteError == nil
+				postpone := router.Postponer(w, response)
+				mustRespond = postpone == nil
 				inner := echo.NewResponse(w, c.Echo())
 				c.SetResponse(inner)
 				if err = next(c); err != nil && !inner.Committed && mustRespond {
 					c.Error(err)
 				} else if err != nil && !inner.Committed {
-					noteError(statusOf(err))
+					postpone(onStatusOf(response))
 				} else if attempt := onceward.AttemptOf(r.Context()); err != nil && attempt != nil && mustRespond && inner.Status < 300 {
 					// The handler has failed in the middle of a success.
 					attempt.Fail(err)
@@ -62,11 +61,8 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 	}
 }
 
-func statusOf(err error) int {
-	if known := (*echo.HTTPError)(nil); errors.As(err, &known) {
-		return known.Code
-	}
-	return http.StatusInternalServerError
+func onStatusOf(response *echo.Response) router.OnStatus {
+	return func(listener func(int)) { response.Before(func() { listener(response.Status) }) }
 }
 
 // clientAddress returns what the app's IPExtractor finds, or "" if it has none. Without one, anybody may be able to forge RealIP.

@@ -10,15 +10,18 @@ func IsOwn(w, own http.ResponseWriter) bool {
 	return reflect.ValueOf(w).Comparable() && w == own
 }
 
-// ErrorNoter returns nil if a writer between w and the router's own must see the response to a handler's error. Otherwise an
-// adapter leaves that response to outer middleware, and only notes the status that the router's default would give it.
-func ErrorNoter(w, own http.ResponseWriter) func(status int) {
+// OnStatus registers a function that gets the status of a response just before it is written.
+type OnStatus func(listener func(status int))
+
+// Postponer returns nil if a writer between w and the router's own must see the response to a handler's error. Otherwise an
+// adapter leaves that response to outer middleware, and calls the result so that the writers wait for its status.
+func Postponer(w, own http.ResponseWriter) func(OnStatus) {
 	if IsOwn(w, own) {
-		return func(int) {}
+		return func(OnStatus) {}
 	} else if writer, ok := w.(interface {
-		ErrorNoter(own http.ResponseWriter) func(status int)
+		Postponer(own http.ResponseWriter) func(OnStatus)
 	}); ok {
-		return writer.ErrorNoter(own)
+		return writer.Postponer(own)
 	}
 	return nil
 }

@@ -82,6 +82,8 @@ func TestAQuotaChargesNothingForEchosErrors(t *testing.T) {
 	app.POST("/stranger", func(echo.Context) error { return echo.ErrUnauthorized }, metered)
 	app.POST("/broken", func(echo.Context) error { return io.EOF }, metered)
 	app.POST("/missing", func(echo.Context) error { return echo.ErrNotFound }, metered)
+	app.POST("/wrapped", func(echo.Context) error { return errors.Join(echo.ErrNotFound) }, metered)
+	expect(t, app, "/wrapped", "500", "500")
 	expect(t, app, "/stranger", "401", "401")
 	expect(t, app, "/broken", "500", "500")
 	expect(t, app, "/missing", "404", "429")
@@ -105,6 +107,6 @@ func TestAPlainLimitLeavesErrorsToEchosOuterMiddleware(t *testing.T) {
 	}
 	app.POST("/", fail, oncewardecho.Wrap(limited))
 	app.POST("/metered", fail, oncewardecho.Wrap(oneCallAMonth(t, with)))
-	expect(t, app, "/metered", "404", "404")
+	expect(t, app, "/metered", "404", "429")
 	expect(t, app, "/", "404", "429")
 }
