@@ -137,7 +137,7 @@ fn kept_blocks(name: &str, entry: Option<&RawObject>, after: &PolicySpec) -> Opt
     let is_unlisted = parse_entry(name, None, entry?).is_ok_and(|alone| alone.spec.overrides.is_empty());
     is_unlisted.then(|| {
         let first = truncate_for_error(first);
-        format!("keeps the blocks that the file doesn't list ({count}, as of {first:?}); `overrides: {{}}` and --force lift them")
+        format!("keeps the blocks that the file doesn't list ({count}, such as {first:?}); `overrides: {{}}` and --force lift them")
     })
 }
 

@@ -31,11 +31,12 @@ pub fn client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap
 /// Returns the addresses in the header that the settings name, from the nearest to the farthest. `None` is an entry that
 /// could not be parsed.
 fn callers(settings: &HttpSettings, headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
-    let read = match settings.forwarded_header {
-        ForwardedHeader::XForwardedFor => parse_address,
-        ForwardedHeader::Forwarded => parse_forwarded_for,
-    };
-    let values = headers.get_all(believed_header(settings)).into_iter().rev();
+    addresses_in(headers, believed_header(settings))
+}
+
+fn addresses_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = Option<IpAddr>> {
+    let read = if name == FORWARDED { parse_forwarded_for } else { parse_address };
+    let values = headers.get_all(name).into_iter().rev();
     let elements = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
     let elements = elements.map(|element| element.trim_ascii()).filter(|element| !element.is_empty());
     elements.map(move |element| Some(read(std::str::from_utf8(element).ok()?)?.to_canonical()))
@@ -44,7 +45,7 @@ fn callers(settings: &HttpSettings, headers: &HeaderMap) -> impl Iterator<Item =
 /// Returns why [`client_address`] is probably the address of a proxy, which all of its clients would share.
 pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> Option<&'static str> {
     let why = match &settings.trusted_proxies {
-        None if is_private(peer) && !is_local_proxy(settings, peer, headers) => {
+        None if is_private(peer) && !is_local_proxy(peer, headers) => {
             "a proxy has forwarded this request, so list it in the node's http.trusted_proxies, or set that to [] if \
              there is none"
         }
@@ -58,10 +59,9 @@ pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers
 }
 
 /// Returns whether a proxy on this machine forwards for a client on this machine, as in development.
-fn is_local_proxy(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> bool {
-    peer.to_canonical().is_loopback()
-        && headers.contains_key(believed_header(settings))
-        && callers(settings, headers).all(|caller| caller.is_some_and(|caller| caller.is_loopback()))
+fn is_local_proxy(peer: IpAddr, headers: &HeaderMap) -> bool {
+    let mut named = [X_FORWARDED_FOR, FORWARDED, X_REAL_IP].into_iter().flat_map(|name| addresses_in(headers, name));
+    peer.to_canonical().is_loopback() && named.all(|caller| caller.is_some_and(|caller| caller.is_loopback()))
 }
 
 /// Returns the doubt if the search for the client ends at a trusted proxy, or at a private address that forwards for

@@ -27,7 +27,9 @@ async fn limit_by_address_refuses_to_guess_behind_a_proxy() {
         gate.send("GET /orders", &[header, ANN], "").await.expect_status(200);
     }
     gate.send("GET /login", &[], "").await.expect_status(200);
-    gate.send("GET /login", &["x-forwarded-for: ::1"], "").await.expect_status(200);
+    for header in ["x-forwarded-for: ::1", "x-real-ip: 127.0.0.1", "forwarded: for=127.0.0.1"] {
+        gate.send("GET /login", &[header], "").await.expect_status(200);
+    }
 
     let by_lookup = site.draft("looking-up").await;
     let identify = json!({"url": format!("{}/who", by_lookup.upstream.url)});

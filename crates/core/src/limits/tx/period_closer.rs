@@ -16,7 +16,7 @@ use crate::{
         LimitEvent,
         bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
         counter::{KeyWithPolicy, PeriodTally, Quota, ShardDate},
-        policy::{Day, PolicyChain, split_trailing_range},
+        policy::{Day, PolicyChain, parse_range},
         results::PeriodCharges,
     },
     rows::{RowsError, Table, corruption_error, decode, read},
@@ -39,10 +39,10 @@ impl KeyWithPolicy<'_> {
 }
 
 impl LimitsView<'_> {
-    /// Returns whether a key can be invoiced. One that ends in a client's address can't, unless it has an assigned plan, an
+    /// Returns whether a key can be invoiced. A client's address can't, unless it has an assigned plan, an
     /// override or credits.
     fn is_customer(&self, key_with_policy: &KeyWithPolicy<'_>, quota: &Quota) -> Result<bool, RowsError> {
-        Ok(split_trailing_range(key_with_policy.key).is_none()
+        Ok(parse_range(key_with_policy.key).is_none()
             || quota.accounting.has_credits()
             || key_with_policy.spec().overrides.contains_key(key_with_policy.key)
             || self.assignment(key_with_policy)?.plan.is_some())

@@ -4,7 +4,7 @@ use onceward_core::format::Format;
 
 use super::*;
 
-const ADDRESSES: [&str; 5] = ["192.0.2.1", "2001:db8::", "2001:db8::/64", "shop:192.0.2.1", "org:2001%3Adb8%3A%3A"];
+const ADDRESSES: [&str; 3] = ["192.0.2.1", "2001:db8::", "2001:db8::/64"];
 
 fn check_key(shard: &mut Shard, key: &str, cost: u64, plan: Option<&str>) {
     let item = CheckItem { key: key.into(), ..item(cost, plan, None) };
@@ -22,7 +22,7 @@ fn invoiced(shard: &mut Shard) -> Vec<String> {
 
 #[test]
 fn an_address_is_limited_but_keeps_no_period() {
-    for (format, lines) in [(Format::NINE, 5), (Format::TEN, 0)] {
+    for (format, lines) in [(Format::NINE, 3), (Format::TEN, 0)] {
         let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[("free", "10/month")]));
         for address in ADDRESSES {
             check_key(&mut shard, address, 10, Some("free"));
@@ -46,14 +46,14 @@ fn an_address_with_a_plan_credits_or_overage_is_a_customer() {
     shard.apply(AddCredits { key: "192.0.2.2".into(), ..adding("a", 3, None) }.into());
     check_key(&mut shard, "192.0.2.2", 13, None);
     check_key(&mut shard, "192.0.2.3", 11, None);
-    for key in ["192.0.2.4", "192.0.2.5"] {
+    for key in ["192.0.2.4", "192.0.2.5", "app:2.1.0.7", "org:17::42"] {
         check_key(&mut shard, key, 1, None);
     }
     for plan in [AssignmentUpdate::Set("pro".into()), AssignmentUpdate::Remove] {
         assign(&mut shard, "192.0.2.4", plan);
         check_key(&mut shard, "192.0.2.4", 1, None);
     }
-    assert_eq!(invoiced(&mut shard), ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"]);
+    assert_eq!(invoiced(&mut shard), ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "app:2.1.0.7", "org:17::42"]);
 }
 
 #[test]

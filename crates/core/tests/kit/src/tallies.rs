@@ -9,7 +9,7 @@ use onceward_core::{
         keys::{self, Kind},
     },
     format::Format,
-    limits::{Day, PeriodCharges, PolicyChain, ShardDate, split_trailing_range},
+    limits::{Day, PeriodCharges, PolicyChain, ShardDate, parse_range},
     rows::{ReadRows, Row, Table},
     time::ShardTime,
 };
@@ -157,7 +157,7 @@ impl Shard {
             let (_, key) = keys::parse_counter(&row).unwrap();
             let own = tallies.into_iter().filter(|_| created_revision == chain.created_revision);
             for StoredTally(epoch, _, count, last_day, .., filed, _) in own {
-                let needs_no_row = count.charged == 0 || split_trailing_range(key).is_some();
+                let needs_no_row = count.charged == 0 || parse_range(key).is_some();
                 if filed.is_none() && needs_no_row && Format::load(&self.rows).unwrap() >= Format::TEN {
                     continue;
                 }

@@ -117,7 +117,9 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
         policy.insert(name.to_owned(), parse_number_or_string(one(name)));
     }
     // The default of monthly and weekly quotas follows a new unit, unless the field was edited.
-    if matches!(stored["keep_periods"].as_u64(), Some(13 | 57)) && policy["keep_periods"] == stored["keep_periods"] {
+    let has_default =
+        matches!((stored["keep_periods"].as_u64(), stored_unit(stored)), (Some(13), "month") | (Some(57), "week"));
+    if has_default && policy["keep_periods"] == stored["keep_periods"] {
         policy.remove("keep_periods");
     }
     if form.has("ban_ms") && !matches!(algorithm, "calendar" | "concurrency") {
@@ -168,6 +170,14 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     policy.insert("overrides".to_owned(), overrides.into());
     policy.insert("exempt".to_owned(), parse_key_lines(form.first_value("exempt")).into());
     Ok(policy.into())
+}
+
+/// Returns the unit of a stored quota, whose own rate may be `none`.
+fn stored_unit(stored: &Value) -> &str {
+    let plans = stored["plans"].as_object().into_iter().flat_map(|plans| plans.values());
+    let mut units =
+        [stored].into_iter().chain(plans).filter_map(|limit| Some(limit["rate"].as_str()?.split_once('/')?.1));
+    units.next().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -234,6 +244,8 @@ mod tests {
             apply_form(&stored, &form).unwrap()["keep_periods"].as_u64()
         };
         assert_eq!([13, 30].map(saved), [None, Some(30)]);
+        let daily = json!({ "algorithm": "calendar", "rate": "100/day", "keep_periods": 13 });
+        assert_eq!(apply_form(&daily, &from_policy(&daily)).unwrap()["keep_periods"], 13);
     }
 
     #[test]
