@@ -131,6 +131,7 @@ fn route_request(gate: &GateSpec, request: &FuzzRequest<'_>) {
             | PlanError::Unreadable(..)
             | PlanError::TooManyReadings,
         ) => {}
+        Err(PlanError::Missing(part)) => panic!("only a quota needs {part}"),
     }
     if gate.paths == PathMatching::Any && !found.route.exempt {
         let other = equivalent_path(request.path);

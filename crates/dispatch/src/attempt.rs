@@ -353,7 +353,11 @@ impl DispatchContext {
             resends_requested: delivery.resends_requested,
             nonce: for_ids[..6].try_into().expect("six of eight bytes"),
             verdict,
-            response: stored_response(answered, started_wall_ms, webhooks::public_url(&target.url)),
+            response: stored_response(
+                answered,
+                started_wall_ms,
+                crate::recorded_url(&target.url, target.password.as_ref()),
+            ),
         };
         log_attempt(&outcome);
         if span.is_traced() {

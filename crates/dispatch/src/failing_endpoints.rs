@@ -4,11 +4,16 @@
 use std::collections::HashMap;
 
 use onceward_core::{
+    codec,
     rows::{ReadRows, RowsError},
-    webhooks::{self, AppId, DeliveryOutcome, DeliveryVerdict, EndpointId, EndpointKey, ReceiverResponse},
+    webhooks::{
+        self, AppId, DeliveryOutcome, DeliveryVerdict, EndpointId, EndpointKey, QualifiedInboxName, ReceiverResponse,
+        SealedSecret,
+    },
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::bounds::{FAILURE_SCAN_PAGE, SCANNED_FAILURES_MAX};
 
@@ -17,11 +22,22 @@ const ENDPOINTS_MAX: usize = 500;
 /// The length to which an error message is truncated.
 const ERROR_CHARS_MAX: usize = 200;
 
+/// Returns what an attempt stores of its endpoint's URL: the origin, and as its fragment 16 bits of a hash of the rest. That
+/// tells whether the URL has changed, and is too short to reveal it.
+pub fn recorded_url(url: &str, sealed: Option<&SealedSecret>) -> String {
+    if QualifiedInboxName::from_url(url).is_some() {
+        return url.to_owned();
+    }
+    let hash = Sha256::digest(codec::encode(&(url, sealed)));
+    format!("{}#{:02x}{:02x}", webhooks::public_url(url), hash[0], hash[1])
+}
+
 /// An endpoint whose last attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingEndpoint {
     pub app: AppId,
     pub endpoint: EndpointId,
+    /// See [`recorded_url`].
     pub url: String,
     /// The wall-clock time at which the first of the consecutive failed attempts began. Only for display.
     pub since_wall_ms: u64,

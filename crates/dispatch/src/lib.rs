@@ -55,7 +55,7 @@ mod verdict;
 pub use backlogs::InboxBacklog;
 pub use config::DispatchConfig;
 pub use dispatch::{DispatchService, StartError};
-pub use failing_endpoints::FailingEndpoint;
+pub use failing_endpoints::{FailingEndpoint, recorded_url};
 pub use failure::AttemptFailure;
 pub use feed::{ChangedEndpoints, RecordResult, ShardFeed};
 pub use guard::{BlockedAddress, Cidr, SsrfGuard, UrlError};

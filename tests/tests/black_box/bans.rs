@@ -71,7 +71,7 @@ async fn only_an_enforced_refusal_by_the_policy_itself_begins_a_ban() {
         async |key: &str| api.get(&format!("/v1/limits/login/{key}")).await.json()["banned_for_ms"].is_u64();
 
     api.check_items(&[item("login", "ann", 1), item("closed", "ann", 1)], "enforce").await.expect_status(429);
-    api.check_items(&[item("login", "ann", 3)], "enforce").await.expect_status(400);
+    api.check_items(&[item("login", "ann", 3)], "enforce").await.expect_status(429);
     let reservation = json!({ "checks": [item("login", "ann", 2)], "request_id": "r", "lease_ms": 600_000 });
     api.try_check(&reservation).await.unwrap().expect_status(200);
     api.check("login", "ann").await.expect_status(429);

@@ -63,7 +63,7 @@ async fn batch_line_equals_the_response_to_the_same_request_sent_alone() {
             (200, json!({ "checks": everywhere })),
             (200, json!({ "checks": [item("slots", "")], "request_id": "r", "lease_ms": 60_000 })),
             (400, json!({ "checks": [item("slots", "-bare")] })),
-            (400, json!({ "checks": [{ "policy": "one", "key": "k", "cost": 2 }] })),
+            (429, json!({ "checks": [{ "policy": "one", "key": "k", "cost": 2 }] })),
             (400, json!({ "checks": [{ "policy": "one", "key": "", "cots": 1 }], "mode": "maybe" })),
             (404, one("none", key)),
         ]

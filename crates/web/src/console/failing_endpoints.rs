@@ -6,12 +6,11 @@
 use std::{collections::HashSet, time::Duration};
 
 use futures::future::join_all;
-use onceward_core::webhooks::public_url;
 use onceward_core::webhooks::{
-    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, ListPage,
-    PageRequest, QualifiedInboxName, WebhookQuery,
+    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointSpec,
+    EndpointView, ListPage, PageRequest, QualifiedInboxName, WebhookQuery,
 };
-use onceward_dispatch::{FailingEndpoint, SlowedEndpoint};
+use onceward_dispatch::{FailingEndpoint, SlowedEndpoint, recorded_url};
 use onceward_http::problem::{Code, Problem};
 use onceward_services::webhooks::confidential::decrypt_secret_path;
 use onceward_services::{Services, webhooks::request::run_query};
@@ -116,6 +115,9 @@ async fn recheck_report(
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
     let mut found: EndpointView = run_query(services, query, deadline).await?;
+    // An attempt of an earlier release has the whole URL, or a chat's origin.
+    let EndpointSpec { url, password, .. } = &found.spec;
+    let has_moved = report.url != *url && report.url != recorded_url(url, password.as_ref());
     decrypt_secret_path(services, &mut found.spec);
     let page = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
@@ -123,7 +125,7 @@ async fn recheck_report(
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.response.started_wall_ms > report.last_wall_ms
     });
-    if has_recovered || found.spec.public_url() != public_url(&report.url) {
+    if has_recovered || has_moved {
         return Ok(None);
     }
     let view: AppView = run_query(services, WebhookQuery::App { app }, deadline).await?;

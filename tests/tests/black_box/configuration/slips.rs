@@ -40,7 +40,7 @@ async fn config_file_prunes_only_the_entries_of_its_owner() {
     cluster.wait_all_ready().await;
     assert_eq!(shell.with(&file("", ""), "apply --prune", 0), NO_DIFFERENCE);
     shell.write("onceward.yaml", &file("owner: ads", "find: {rate: 1/s}"));
-    assert!(shell.run("diff", 1).1.contains("takes this entry from the owner \"search\""));
+    assert!(shell.run("diff", 3).1.contains("takes this entry from the owner \"search\""));
     assert!(shell.with(&file("owner: search", ""), "apply --prune", 0).starts_with("delete policy find"));
     shell.run("policy set find 1/s", 0);
     assert_eq!(shell.run("diff --prune", 0).0, NO_DIFFERENCE);
@@ -57,7 +57,7 @@ async fn config_file_prunes_only_the_entries_of_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_without_an_owner_warns_of_each_owned_entry_that_it_changes() {
+async fn a_forced_file_without_an_owner_warns_of_each_owned_entry_that_it_changes() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let shell = Shell::new(&cluster);
     let file =
@@ -68,9 +68,9 @@ async fn a_file_without_an_owner_warns_of_each_owned_entry_that_it_changes() {
     };
     assert_eq!([1, 2].map(|rate| warnings(file(rate), "apply")), [0, 0]);
     assert_eq!(warnings(format!("owner: shop\n{}", file(3)), "apply"), 0);
-    assert_eq!([3, 4].map(|rate| warnings(file(rate), "apply")), [0, 2]);
+    assert_eq!([3, 4].map(|rate| warnings(file(rate), "apply --force")), [0, 2]);
     shell.write("other.yaml", "owner: shop\npolicies: {other: {rate: 1/s}}");
-    assert_eq!(warnings(file(5), "apply -f onceward.yaml -f other.yaml"), 2);
+    assert_eq!(warnings(file(5), "apply --force -f onceward.yaml -f other.yaml"), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +81,7 @@ async fn diff_shows_every_field_and_says_when_it_may_have_missed_errors() {
         let overrides: String = (0..40).map(|key| format!("k{key}: {limit}, ")).collect();
         format!("policies: {{api: {{rate: 1/s, overrides: {{{overrides}}}}}}}")
     };
-    shell.with("policies: {api: {rate: 1/s, overrides: {ann: deny}}}", "apply", 0);
+    shell.with("policies: {api: {rate: 1/s, overrides: {ann: {rate: 2/s}}}}", "apply", 0);
     assert_eq!(shell.with(&file("deny"), "diff", 1).matches("overrides.k").count(), 40);
     shell.write("onceward.yaml", &file("often"));
     assert!(shell.run("diff", 3).1.contains("There may be more"));
@@ -102,7 +102,7 @@ async fn variables_work_in_numbers_and_names_and_apply_warns_of_likely_mistakes(
     cluster.api(1).put_until_in_force("/v1/limits/api-test/ann", &json!({ "plan": "pro" })).await;
     let route = "{path: /hooks, receive: {provider: stripe, secrets: [$STRIPE_SECRET]}}";
     let gates = format!("gates: {{shop: {{upstream: 'http://127.0.0.1:9', routes: [{route}]}}}}");
-    shell.write("onceward.yaml", &format!("policies: {{api-test: {{rate: 1/s}}}}\n{gates}"));
+    shell.write("onceward.yaml", &format!("policies: {{api-test: {{rate: 1/s, overrides: {{}}}}}}\n{gates}"));
     assert!(shell.run("apply", 3).1.contains("write ${STRIPE_SECRET}"));
     let warnings = shell.run("apply --force", 0).1;
     for words in ["write ${STRIPE_SECRET}", "the plan \"pro\"", "deny of the key \"0123\"", "gates.listen"] {

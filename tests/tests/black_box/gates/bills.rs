@@ -205,7 +205,7 @@ async fn request_without_a_part_of_a_quotas_key_bills_no_stranger(site: &GateClu
     let jwt = json!({"jwks": {"keys": [signer.jwk(json!({}))]}, "audience": "shop"});
     for (part, refusal) in [("claim.org", 403), ("header.x-org", 400), ("query.org", 400), ("body.org", 400)] {
         for (anonymous, status) in [(false, refusal), (true, 200)] {
-            let limits = [("many", "account"), ("parts", part)]
+            let limits = [("many", "account"), ("many", "client"), ("parts", part)]
                 .map(|(policy, part)| json!({"policy": policy, "key": format!("{{{part}}}")}));
             let routes =
                 [json!({"path": "/a", "limits": limits, "anonymous": anonymous}), limited("/**", "many", "{account}")];

@@ -126,7 +126,8 @@ async fn one_check_limits_the_claims_from_identify(site: &GateCluster) {
     }
     gate.send("GET /a", &[], "").await.expect_status(401);
     // Behind a proxy that the node doesn't know, one client's unknown keys would lock all others out.
-    gate.send("GET /a", &["authorization: Bearer 1", "x-forwarded-for: 192.0.2.1"], "").await.expect_status(503);
+    gate.upstream.answer("/who", response(401, &[], ""));
+    gate.send("GET /a", &["authorization: Bearer unknown", "x-forwarded-for: 192.0.2.1"], "").await.expect_status(503);
     for (key, claims) in [("list", json!(["a"])), ("long", json!({"user": "a".repeat(2000)}))] {
         assert_eq!([call("/a", key, claims.clone()).await, call("/b", key, claims).await], [503, 200]);
     }

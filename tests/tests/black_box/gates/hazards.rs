@@ -86,7 +86,7 @@ async fn stored_hazard_stops_no_edit_and_no_route_loses_its_limits_by_default(si
 }
 
 async fn harmful_pair_is_refused_whichever_is_written_last(site: &GateCluster) {
-    let (api, sound) = (site.cluster.api(1), json!({"rate": "5/h"}));
+    let (api, sound) = (site.cluster.api(1), json!({"rate": "5/h", "overrides": {}}));
     for (at, (options, key, words)) in [
         (json!({"ban_ms": 900_000}), "{body.user}", "lets a stranger ban"),
         (json!({"ban_ms": 900_000}), "{body.project_key|hash}", "lets a stranger ban"),
