@@ -28,7 +28,7 @@ pub fn recorded_url(url: &str, sealed: Option<&SealedSecret>) -> String {
     if QualifiedInboxName::from_url(url).is_some() {
         return url.to_owned();
     }
-    let hash = Sha256::digest(codec::encode(&(url, sealed)));
+    let hash = Sha256::digest(sealed.map_or_else(|| codec::encode(url), codec::encode));
     format!("{}#{:02x}{:02x}", webhooks::public_url(url), hash[0], hash[1])
 }
 

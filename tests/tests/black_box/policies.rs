@@ -84,7 +84,9 @@ async fn sliding_window_keeps_its_count_through_limit_and_override_changes() {
         api.check(name, "k").await.expect_status(200);
         for _ in 0..3 {
             api.put_policy(name, between.clone()).await.expect_status(200);
-            api.put_policy(name, window("1000/d")).await.expect_status(200);
+            let mut plain = window("1000/d");
+            plain["overrides"] = json!({});
+            api.put_policy(name, plain).await.expect_status(200);
         }
         assert_eq!(cluster.api(2).check(name, "k").await.expect_status(200).result().remaining, 998, "{name}");
     }

@@ -74,7 +74,7 @@ fn to_attempt_out(attempt: AttemptView, with_content: bool) -> AttemptOut {
         id: attempt.id.to_string(),
         endpoint_id: attempt.endpoint.to_string(),
         msg_id: attempt.message.to_string(),
-        url: attempt.response.url,
+        url: onceward_core::webhooks::public_url(&attempt.response.url),
         response: if with_content { attempt.response.body } else { "{}".to_owned() },
         response_status_code: attempt.response.status_code,
         response_duration_ms: attempt.response.duration_ms,

@@ -75,7 +75,8 @@ pub struct DeliveryOut {
 fn to_delivery_out(services: &Services, caller: &Caller, delivery: DeliveryView) -> Option<DeliveryOut> {
     let status = SvixStatus::from_delivery(delivery.status, delivery.next_attempt_wall_ms);
     let mut endpoint = delivery.endpoint?;
-    match caller.portal_token_id().is_some() || caller.check_permission(Permission::Webhooks).is_ok() {
+    let may_read = caller.portal_token_id().is_some() || caller.check_permission(Permission::Webhooks).is_ok();
+    match may_read && !endpoint.spec.has_secret_path() {
         true => decrypt_secret_path(services, &mut endpoint.spec),
         false => endpoint.spec.url = endpoint.spec.public_url(),
     }

@@ -46,7 +46,7 @@ async fn message_is_delivered_signed_numbered_and_unchanged_and_its_outcome_is_r
         assert_eq!(attempts.len(), 1);
         assert_eq!((attempts[0].endpoint, attempts[0].status), (endpoint, AttemptStatus::Succeeded));
         assert_eq!(
-            (attempts[0].response.status_code, attempts[0].response.url.as_str()),
+            (attempts[0].response.status_code, attempts[0].response.url.split('#').next().unwrap()),
             (200, receiver.url().trim_end_matches("/hook"))
         );
     }

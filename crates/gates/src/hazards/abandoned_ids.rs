@@ -111,11 +111,12 @@ fn shares_secret(gateway: &Gateway, one: &ReceiveSpec, other: &ReceiveSpec) -> b
     one.signed_by == other.signed_by && one_secrets.iter().any(|secret| other_secrets.contains(secret))
 }
 
-/// Returns false if a stored event lacks the header with a route's signature, and so comes from another provider.
+/// Returns false if a route takes its ids from headers that a stored event lacks, which so comes from another provider.
 fn may_accept(spec: &ReceiveSpec, event: &MessageView) -> bool {
     let request = event.payload.as_ref().and_then(|payload| serde_json::from_slice::<Value>(payload).ok());
     let (Some(request), Ok(scheme)) = (request, SigningScheme::resolve(&spec.signed_by)) else { return true };
-    scheme.token.is_some() || scheme.signature_header.iter().any(|name| request["headers"].get(name.as_str()).is_some())
+    let is_present = |name: &str| request["headers"].get(name).is_some();
+    scheme.event_id.is_empty() || scheme.event_id.iter().any(|id| id.headers().all(is_present))
 }
 
 /// Returns the newest event of an inbox that hasn't expired. An id expires with its event.

@@ -9,7 +9,7 @@ use onceward_core::webhooks::{
     MessageView, Name, PageRequest, Tally, WebhookQuery,
     bounds::{PAGE_DEFAULT, PAGE_MAX},
 };
-use onceward_dispatch::SlowedEndpoint;
+use onceward_dispatch::{SlowedEndpoint, recorded_url};
 use onceward_http::problem::{Code, Problem};
 use onceward_services::{
     Services, now_ms,
@@ -93,10 +93,12 @@ impl DeliveryReader<'_> {
         EndpointKey { app: self.owner, endpoint: self.endpoint.id }
     }
 
-    /// Returns the endpoint's last attempt, unless that went to another server than the present URL's.
+    /// Returns the endpoint's last attempt, unless that went to a previous URL. Of an earlier release's attempt, only the origin tells.
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest_first_page(None, 1)).await?;
-        Ok(found.items.pop().filter(|attempt| attempt.response.url == self.endpoint.spec.public_url()))
+        let spec = &self.endpoint.spec;
+        let present = [recorded_url(&spec.url, spec.password.as_ref()), spec.public_url()];
+        Ok(found.items.pop().filter(|attempt| present.contains(&attempt.response.url)))
     }
 
     /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.

@@ -149,6 +149,10 @@ fn assert_contains(found: &Value, expected: &Value, place: &str) {
         (Value::Array(found), Value::Array(expected)) if found.len() == expected.len() => {
             found.iter().zip(expected).for_each(|(found, expected)| assert_contains(found, expected, place));
         }
+        // An attempt shows only the origin of its URL.
+        (_, Value::String(url)) if place.contains("/attempt") && place.ends_with(".url") => {
+            assert_eq!(*found, onceward_core::webhooks::public_url(url), "{place}");
+        }
         _ => assert_eq!(found, expected, "{place}"),
     }
 }

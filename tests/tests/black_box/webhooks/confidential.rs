@@ -96,11 +96,10 @@ async fn the_path_of_any_url_is_sealed_and_shown_only_to_who_may_read_the_endpoi
     for (number, (given, shown)) in
         [("", ""), ("ann@", "ann@"), ("ann:a-password-in-a-url@", "ann:****@")].iter().enumerate()
     {
-        let (app, path) = (format!("app{number}"), format!("/{number}"));
+        let (app, secret) = (format!("app{number}"), format!("/{number}?code={CHAT}"));
         let url = |credentials, rest: &str| receiver.url(rest).replace("//", &format!("//{credentials}"));
         admin.create_app(&app).await;
-        let secret = format!("{path}?code={CHAT}");
-        let id = admin.create_endpoint_at(&app, &url(given, &secret), &path, json!({})).await.id;
+        let id = admin.create_endpoint_at(&app, &url(given, &secret), &secret, json!({})).await.id;
         let endpoint = format!("/app/{app}/endpoint/{id}");
         // What a GET shows can be written back.
         for (method, body) in [("PUT", json!({"url": url(shown, &secret)})), ("PATCH", json!({"description": "a"}))] {
@@ -111,7 +110,7 @@ async fn the_path_of_any_url_is_sealed_and_shown_only_to_who_may_read_the_endpoi
         }
         let message = service.publish(&app, "t", &json!({})).await.id;
         assert_eq!(service.wait_attempts(&app, &message, 1, SOON).await[0]["url"], receiver.url(""));
-        let came = receiver.wait(&path, 1, SOON).await;
+        let came = receiver.wait(&secret, 1, SOON).await;
         assert_eq!(came[0].headers.get("authorization").map(|it| it.len()), [None, Some(14), Some(38)][number]);
         for (api, expected) in [(&service, receiver.url("")), (&admin, url(shown, &secret))] {
             assert_eq!(
@@ -158,9 +157,9 @@ async fn after_reencrypt_no_value_is_plaintext_and_none_needs_an_old_key() {
     restart_with(&mut cluster, &[1]).await;
     assert_eq!(command(&cluster, 2, &["reencrypt"]).0, 0);
     restart_with(&mut cluster, &[2]).await;
-    // The operational endpoint is on each of the three shards.
+    // The operational endpoint is on each of the three shards. Each endpoint has a secret and a path.
     let (code, said) = command(&cluster, 2, &["reencrypt"]);
-    assert!(code == 1 && said.contains(&format!("decrypts {} others", 4 + 260 + 3)), "{said}");
+    assert!(code == 1 && said.contains(&format!("decrypts {} others", 4 + 2 * (260 + 3))), "{said}");
     restart_with(&mut cluster, &[2, 1]).await;
     assert_eq!(command(&cluster, 3, &["reencrypt"]).0, 0);
     restart_with(&mut cluster, &[2]).await;

@@ -131,7 +131,7 @@ async fn deliveries_carry_basic_auth_from_the_url_and_an_asymmetric_signature() 
     assert_eq!(came[0].header("authorization"), "Basic YW5uOnBhOnNz");
     assert!(came[0].header("webhook-signature").starts_with("v1a,"));
     let attempts = api.wait_attempts("shop", &message, 1, SOON).await;
-    assert!(attempts[0]["url"].as_str().unwrap().starts_with("http://ann:****@127.0.0.1"), "{attempts:?}");
+    assert_eq!(attempts[0]["url"], receiver.url(""));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

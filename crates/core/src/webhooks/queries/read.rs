@@ -472,11 +472,15 @@ impl AttemptFilter {
 }
 
 impl AttemptRow {
-    /// An attempt that an earlier release has stored may have the whole URL.
+    /// An attempt has its URL's origin and a fragment of four digits. One of an earlier release may have the whole URL.
     fn view(self, message: MessageId, id: Id) -> AttemptView {
         let AttemptRow { endpoint, status, is_resend, response: mut answer } = self;
         let public = public_url(&answer.url);
-        if public != answer.url {
+        if !answer
+            .url
+            .strip_prefix(&public)
+            .is_some_and(|rest| rest.is_empty() || (rest.len() == 5 && rest.starts_with('#')))
+        {
             mask_secret_path(&mut answer.body, &answer.url[origin(&answer.url).len()..]);
             answer.url = public;
         }
