@@ -194,7 +194,7 @@ fn invoiced(site: &GateCluster, gate: &TestGate) -> Vec<String> {
     let (_, csv) = command(&site.cluster, 1, &["limit", "export", &gate.name, "--period", &month]);
     csv.lines()
         .skip(1)
-        .filter(|line| line.contains(','))
+        .take_while(|line| !line.starts_with("exported"))
         .map(|line| line.split(',').next().unwrap().to_owned())
         .collect()
 }

@@ -119,7 +119,7 @@ async fn the_path_of_any_url_is_sealed_and_shown_only_to_who_may_read_the_endpoi
             );
         }
         let without_path = admin.webhooks("PATCH", &endpoint, &json!({"url": url(given, "")})).await;
-        assert_eq!(without_path.expect_status(200).json()["url"], url(shown, ""));
+        assert_eq!(without_path.expect_status(200).json()["url"], url(shown, "/"));
     }
     cluster.stop_all().await;
     let mut found = BTreeSet::new();
