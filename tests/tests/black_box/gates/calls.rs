@@ -230,8 +230,9 @@ async fn responses_outlast_75_seconds_without_a_majority_and_a_stopping_node_log
     pay_in_outage(&mut cluster, &keys).await;
     sleep(Duration::from_secs(75)).await;
     [2, 3].into_iter().for_each(|node| cluster.start(node));
+    // The gate may just be closing the connections that have been idle since the outage began.
     for key in &keys {
-        until(key, WAIT_MAX, async || post(&gate, "/payments", key, "1").await.unwrap().status == 201).await;
+        until(key, WAIT_MAX, async || post(&gate, "/payments", key, "1").await.is_ok_and(|it| it.status == 201)).await;
     }
     let account = upstream.last("/payments").header("onceward-account");
     let events = cluster.api(1).webhooks_get(&format!("/app/{account}/msg")).await.json();
