@@ -4,7 +4,10 @@ use std::{collections::HashMap, mem::take};
 
 use axum::{Json, extract::State, http::StatusCode};
 use futures::{StreamExt, stream};
-use onceward_core::webhooks::{AppRef, AppSpec, CreateApp, MessageId, Name, NewMessage};
+use onceward_core::{
+    format::Capability,
+    webhooks::{AppRef, AppSpec, CreateApp, MessageId, Name, NewMessage},
+};
 use onceward_http::{
     auth::Caller,
     call::{BudgetedBody, Deadline},
@@ -175,6 +178,11 @@ pub async fn create_message_batch(
         messages.extend(body.and_then(|body| parse_entry(&services, &mut validator, body, &format!("{path}."))));
     }
     let (messages, request) = (validator.finish(Some(messages))?, call.request_key(owner.idempotency_scope()));
+    // With a command for each message, a long list would pass its deadline at the same place in every retry.
+    let (needed, format) = (Capability::MessageBatches.format(), services.node.format());
+    if format < needed {
+        return Err(Problem::needs_upgrade("this call", needed, format));
+    }
     let results = publish_in_order(&services, &owner.0, &messages, request.as_ref(), deadline).await;
     let mut taken = Vec::new();
     for (place, result) in results.into_iter().enumerate() {

@@ -18,7 +18,7 @@ use super::problems::refusal_problem;
 use crate::Services;
 
 /// Returns a result for each message. A command is sent only once the one before it is applied, and after a failure
-/// none is, so no message overtakes an earlier one.
+/// none is, so no message overtakes an earlier one. Format 9 has no batches, so there each message is a command.
 pub async fn publish_in_order(
     services: &Services,
     app: &AppRef,

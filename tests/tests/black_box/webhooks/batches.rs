@@ -116,6 +116,11 @@ async fn each_message_has_its_own_result_also_before_an_upgrade_is_finished() {
         assert!(
             of_svix("a", vec![plain(9), json!({"payload": {}})]).await.expect_status(422).body.contains("eventType")
         );
+        if format == LAST_RELEASED_FORMAT {
+            assert!(of_svix("a", vec![plain(3)]).await.expect_status(409).body.contains("upgrade finish"));
+            assert_in_order(&receiver, &path, 3).await;
+            continue;
+        }
         for _ in 0..2 {
             assert_eq!(of_svix("a", (3..230).map(plain).collect()).await.expect_status(202).json(), json!({}));
         }
