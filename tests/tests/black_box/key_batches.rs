@@ -222,16 +222,22 @@ async fn a_caller_that_reads_no_replays_keeps_their_permits_until_it_hangs_up() 
     let body = json!({ "requests": completed_keys(&api, &"x".repeat(14_000)).await });
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let send = async || http.post(format!("{}{PATH}", api.url)).json(&body).send().await.unwrap();
+    let lines = async || {
+        let metrics = api.get("/metrics").await.body;
+        let of_begin = Vec::from_iter(metrics.lines().filter(|line| line.contains("\"/v1/idempotency/begin\"")));
+        onceward_tests::client::metric(&of_begin.join("\n"), "onceward_http_requests_total")
+    };
     // One caller's share is four such batches. The buffers of a connection take at most half of one.
     let mut unread = Vec::new();
     while let response = send().await
         && response.status() == 200
     {
         unread.push(response);
-        assert!(unread.len() <= 16, "the node holds 14 MB for each of these");
-        let decided =
-            async || api.metric("onceward_idempotency_begins_total").await >= 1_000.0 * (1 + unread.len()) as f64;
+        let decided = async || lines().await >= 1_000.0 * (1 + unread.len()) as f64;
         until("all lines are written", WAIT_MAX, decided).await;
+        // A line that has passed its deadline is no replay.
+        let replays = api.metric("onceward_idempotency_begins_total").await - 1_000.0;
+        assert!(replays <= 16_000.0, "the node holds 14 kB for each of these");
     }
     drop(unread);
     until("the permits are back", WAIT_MAX, async || send().await.status() == 200).await;
