@@ -220,7 +220,7 @@ fn parse_item(
     if expiry_cost.is_some() && (lease_us.is_none() || cost.is_some() && expiry_cost > cost) {
         validator.reject(path("cost_if_expired")(), "needs a reservation with lease_ms, and must be at most its cost");
     }
-    let options = ItemOptions { plan, lease_us, is_guarded: false, expiry_cost };
+    let options = ItemOptions { plan, lease_us, expiry_cost, ..ItemOptions::default() };
     Some(CheckItem { policy: policy?, key: key?, cost: cost?, options })
 }
 

@@ -78,6 +78,13 @@ impl<'g> RequestPlan<'g> {
     }
 }
 
+/// Returns whether a limit's key has the client's address, and nothing else that tells one caller from another.
+fn names_only_address(limit: &LimitSpec, missing: &[KeyPart]) -> bool {
+    let parts = limit.key.placeholders().map(|slot| &slot.part);
+    let mut callers = parts.filter(|part| !matches!(part, KeyPart::Method | KeyPart::Route)).peekable();
+    callers.peek().is_some() && callers.all(|part| *part == KeyPart::Client || missing.contains(part))
+}
+
 impl<'g> RouteMatch<'g, '_> {
     /// Works out the request's checks. Each limit bills one key, the first that it reads. Its other possible keys, and
     /// the limits of weak guesses, never raise a cost or charge a quota.
@@ -104,7 +111,7 @@ impl<'g> RouteMatch<'g, '_> {
                 }
                 continue;
             }
-            let (checks, missing) = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?;
+            let (mut checks, missing) = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?;
             let is_read = of_other_routes.iter().any(|(other, _)| ptr::eq(*other, limit));
             let is_billed = guess.is_none_or(|guess| !(guess.is_weak || ptr::eq(guess.route, self.route) || is_read));
             // The client's address would be billed in place of the customer.
@@ -114,6 +121,9 @@ impl<'g> RouteMatch<'g, '_> {
                 && checks.first().is_some_and(&is_quota)
             {
                 return Err(PlanError::Missing(part.clone()));
+            }
+            if let Some(billed) = checks.first_mut().filter(|_| is_billed && names_only_address(limit, &missing)) {
+                billed.options.is_address = is_quota(billed);
             }
             let mut checks = checks.into_iter();
             match guess {

@@ -37,13 +37,17 @@ pub struct ItemOptions {
     /// What a lease on a quota costs if it expires unsettled. It replaces the estimate, but never exceeds it.
     #[serde(default)]
     pub expiry_cost: Option<u64>,
+    /// Whether the key stands for a client's address, as `ip-192.0.2.1` or a hash may. Only for a quota.
+    #[serde(default)]
+    pub is_address: bool,
 }
 
 /// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
 impl Serialize for ItemOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ItemOptions { plan, lease_us, is_guarded, expiry_cost } = self;
+        let ItemOptions { plan, lease_us, is_guarded, expiry_cost, is_address } = self;
         match (is_guarded, expiry_cost) {
+            _ if *is_address => (plan, lease_us, is_guarded, expiry_cost, is_address).serialize(serializer),
             (false, None) => (plan, lease_us).serialize(serializer),
             (true, None) => (plan, lease_us, is_guarded).serialize(serializer),
             (_, Some(_)) => (plan, lease_us, is_guarded, expiry_cost).serialize(serializer),

@@ -79,10 +79,7 @@ impl World {
     pub fn item(&self, at: usize, bucket: usize, cost: u64) -> CheckItem {
         let named = self.named[bucket][usize::from(at + 1 < self.leaders.len())];
         let plan = named.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
-        CheckItem {
-            options: ItemOptions { plan, lease_us: None, is_guarded: false, expiry_cost: None },
-            ..item(bucket, cost)
-        }
+        CheckItem { options: ItemOptions { plan, lease_us: None, ..ItemOptions::default() }, ..item(bucket, cost) }
     }
 
     pub fn switch_plan(&mut self) {

@@ -27,6 +27,7 @@ fn all(site: &GateCluster) -> Vec<Case<'_>> {
         quota_keeps_thirteen_months_and_never_fewer_by_omission,
         retry_id_counts_only_under_a_quota,
         request_without_a_part_of_a_quotas_key_bills_no_stranger,
+        key_that_is_made_of_an_address_leaves_no_invoice,
         invented_keys_and_failures_leave_no_invoice,
         completed_key_is_replayed_whatever_quotas_and_slots_say,
         cost_that_never_fits_is_a_refusal,
@@ -224,6 +225,24 @@ async fn request_without_a_part_of_a_quotas_key_bills_no_stranger(site: &GateClu
         assert_eq!(gate.stored().await["routes"][0]["anonymous"] == true, anonymous);
     }
     assert_eq!(invoiced(site, &gate), ["acme"]);
+}
+
+async fn key_that_is_made_of_an_address_leaves_no_invoice(site: &GateCluster) {
+    site.cluster.api(1).put_policy_until_in_force("visitors", quota("1/month")).await;
+    let gate = site.draft("visitors").await;
+    let keys =
+        ["ip-{client}", "{client|hash}", "{method}:{client}", "{header.x-org}:search", "{header.x-org}@{client}"];
+    for key in keys {
+        let route = merged(limited_by_part("/**", "visitors", key), json!({"anonymous": true}));
+        gate.settle(json!({"routes": [route]})).await;
+        for headers in [&[][..], &["x-org: acme"]].into_iter().take(1 + usize::from(key.contains("x-org"))) {
+            gate.send("GET /", headers, "").await.expect_status(200);
+            gate.send("GET /", headers, "").await.expect_status(429);
+        }
+    }
+    let mut lines = invoiced(site, &gate);
+    lines.sort();
+    assert_eq!(lines, ["acme:search", "acme@127.0.0.1"]);
 }
 
 async fn invented_keys_and_failures_leave_no_invoice(site: &GateCluster) {

@@ -366,6 +366,9 @@ impl<'a> CheckAssessment<'a> {
                 continue;
             };
             let epoch = counter.value.epoch();
+            if let Some(quota) = counter.value.as_quota_mut().filter(|_| cost > 0) {
+                quota.accounting.is_address = item.options.is_address;
+            }
             if let Some(found) = admitted_id.filter(|_| by == ChargeOrigin::Check) {
                 let until =
                     tx.record_admission(found, (&key_with_policy, item), (epoch, cost), results[item_index].clone())?;

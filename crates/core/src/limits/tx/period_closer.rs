@@ -42,7 +42,7 @@ impl LimitsView<'_> {
     /// Returns whether a key can be invoiced. A client's address can't, unless it has an assigned plan, an
     /// override or credits.
     fn is_customer(&self, key_with_policy: &KeyWithPolicy<'_>, quota: &Quota) -> Result<bool, RowsError> {
-        Ok(parse_range(key_with_policy.key).is_none()
+        Ok(!(quota.accounting.is_address || parse_range(key_with_policy.key).is_some())
             || quota.accounting.has_credits()
             || key_with_policy.spec().overrides.contains_key(key_with_policy.key)
             || self.assignment(key_with_policy)?.plan.is_some())

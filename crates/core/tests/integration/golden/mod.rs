@@ -22,6 +22,7 @@ mod postponements;
 mod responses;
 mod retired_attempts;
 mod skips;
+mod visitors;
 mod webhooks;
 
 use std::{fmt::Debug, fmt::Write, fs, path::Path};

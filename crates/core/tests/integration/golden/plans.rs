@@ -21,7 +21,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     shard.policy("quota", quota("10/month", &[("pro", "100/month")]));
     shard.policy("slots", slots("1", &[("pro", "5")]));
     let on = |policy: &str, plan, lease_us| CheckItem {
-        options: ItemOptions { plan, lease_us, is_guarded: false, expiry_cost: None },
+        options: ItemOptions { plan, lease_us, ..ItemOptions::default() },
         ..CheckItem::new(policy, "k", 1)
     };
     let items = |quota_us| {

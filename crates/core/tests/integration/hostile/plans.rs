@@ -65,8 +65,8 @@ pub fn item_options() -> impl Strategy<Value = ItemOptions> {
     (plan, option::of(number()), option::of(number())).prop_map(|(plan, lease_us, expiry_cost)| ItemOptions {
         plan,
         lease_us,
-        is_guarded: false,
         expiry_cost,
+        ..ItemOptions::default()
     })
 }
 

@@ -34,6 +34,19 @@ fn an_address_is_limited_but_keeps_no_period() {
 }
 
 #[test]
+fn a_key_that_stands_for_an_address_keeps_no_period_until_a_customer_uses_it() {
+    let mut shard = Shard::dated(quota_keeping_periods(13, "10/month", &[]));
+    for key in ["ip-192.0.2.1", "shared"] {
+        let mut reserving = CheckItem { key: key.into(), ..item(2, None, Some(SECOND)) };
+        reserving.options.is_address = true;
+        assert!(result_of(shard.check_items(vec![reserving], Some(key))).allowed);
+    }
+    shard.idle(2 * SECOND);
+    check_key(&mut shard, "shared", 1, None);
+    assert_eq!(invoiced(&mut shard), ["shared"]);
+}
+
+#[test]
 fn an_address_with_a_plan_credits_or_overage_is_a_customer() {
     let mut shard = Shard::dated(quota_keeping_periods(13, "10/month+5", &[("pro", "100/month")]));
     let assign = |shard: &mut Shard, key: &str, plan| {

@@ -40,7 +40,7 @@ fn window(rate: &str) -> PolicySpec {
 
 /// Returns what a read of the key's usage shows.
 fn last_used(shard: &mut Shard) -> ItemResult {
-    let options = ItemOptions { plan: PlanChoice::LastUsed, lease_us: None, is_guarded: false, expiry_cost: None };
+    let options = ItemOptions { plan: PlanChoice::LastUsed, ..ItemOptions::default() };
     result_of(shard.peek_item(CheckItem { options, ..item(0, None, None) }))
 }
 
@@ -102,7 +102,7 @@ fn check_that_names_an_unknown_plan_fails_unless_the_plan_is_optional() {
     let refusal = LimitRefusal::PlanNotFound { policy: "api".into(), plan: "gold".into() };
     assert_eq!(shard.check_items(vec![item(1, Some("gold"), None)], None), CheckReply::Refused(refusal));
     let limit_under = |shard: &mut Shard, plan| {
-        let options = ItemOptions { plan, lease_us: None, is_guarded: false, expiry_cost: None };
+        let options = ItemOptions { plan, ..ItemOptions::default() };
         result_of(shard.peek_item(CheckItem { options, ..item(1, None, None) })).limit
     };
     shard.check_under("max", 1);

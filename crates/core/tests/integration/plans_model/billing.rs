@@ -374,7 +374,7 @@ impl ModelRun {
 }
 
 const LAST_USED: ItemOptions =
-    ItemOptions { plan: PlanChoice::LastUsed, lease_us: None, is_guarded: false, expiry_cost: None };
+    ItemOptions { plan: PlanChoice::LastUsed, lease_us: None, is_guarded: false, expiry_cost: None, is_address: false };
 
 fn result_of_any(reply: HoldReply) -> ItemResult {
     let (HoldReply::Decided(mut decision) | HoldReply::AwaitsHolds(mut decision)) = reply else { panic!("{reply:?}") };

@@ -72,10 +72,7 @@ pub fn ordering_date(wall_ms: u64, zone: ZoneOffsets) -> Command {
 
 pub fn item(cost: u64, plan: Option<&str>, lease_us: Option<u64>) -> CheckItem {
     let plan = plan.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
-    CheckItem {
-        options: ItemOptions { plan, lease_us, is_guarded: false, expiry_cost: None },
-        ..CheckItem::new("api", "k", cost)
-    }
+    CheckItem { options: ItemOptions { plan, lease_us, ..ItemOptions::default() }, ..CheckItem::new("api", "k", cost) }
 }
 
 pub fn checking(items: Vec<CheckItem>, request_id: Option<&str>) -> Command {

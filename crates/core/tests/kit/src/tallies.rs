@@ -35,7 +35,7 @@ struct StoredQuota(
 );
 
 #[derive(Default, Deserialize)]
-struct StoredAccounting(Any, Vec<StoredTally>, #[serde(default)] Any);
+struct StoredAccounting(Any, Vec<StoredTally>, #[serde(default)] Any, #[serde(default)] bool);
 
 /// The row encoding of a tally: its first epoch, its count and its last day, and near the end the day and the date
 /// under which it is scheduled.
@@ -153,11 +153,12 @@ impl Shard {
     fn scheduled_tallies(&self, policy: &str, chain: &PolicyChain) -> BTreeMap<Bytes, u64> {
         let mut named = BTreeMap::new();
         for (row, value) in self.rows_under(&chain.quota_row_key(policy, "")) {
-            let StoredQuota(created_revision, .., StoredAccounting(_, tallies, _)) = codec::decode(&value).unwrap();
+            let StoredQuota(created_revision, .., StoredAccounting(_, tallies, _, is_address)) =
+                codec::decode(&value).unwrap();
             let (_, key) = keys::parse_counter(&row).unwrap();
             let own = tallies.into_iter().filter(|_| created_revision == chain.created_revision);
             for StoredTally(epoch, _, count, last_day, .., filed, _) in own {
-                let needs_no_row = count.charged == 0 || parse_range(key).is_some();
+                let needs_no_row = count.charged == 0 || is_address || parse_range(key).is_some();
                 if filed.is_none() && needs_no_row && Format::load(&self.rows).unwrap() >= Format::TEN {
                     continue;
                 }

@@ -64,7 +64,7 @@ mod shortage_events;
 mod tally;
 mod thresholds;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use self::{balance::CarriedDebts, credits::Credits, journal::Journal, shortage_events::ShortageState};
 pub(crate) use self::{
@@ -118,13 +118,28 @@ pub(crate) struct QuotaHistory {
 
 /// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in an old row
 /// without a history.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct QuotaAccounting {
     pub(crate) credits: Credits,
     /// The totals of the periods that are not final yet, oldest first.
     pub(crate) tallies: Vec<PeriodTally>,
-    #[serde(default, skip_serializing_if = "codec::is_default")]
+    #[serde(default)]
     pub(crate) prepaid: CreditState,
+    /// Whether the last check that was charged has said that the key stands for a client's address.
+    #[serde(default)]
+    pub(crate) is_address: bool,
+}
+
+/// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
+impl Serialize for QuotaAccounting {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let QuotaAccounting { credits, tallies, prepaid, is_address } = self;
+        match is_address {
+            true => (credits, tallies, prepaid, is_address).serialize(serializer),
+            false if codec::is_default(prepaid) => (credits, tallies).serialize(serializer),
+            false => (credits, tallies, prepaid).serialize(serializer),
+        }
+    }
 }
 
 /// The state around a key's credits, apart from their balance: the shortage events that were published, and the record
