@@ -39,6 +39,10 @@ pub enum Capability {
     LateRefunds,
     /// A quota's rows are reviewed when the offsets of its new time zone arrive.
     ReviewsOfNewZones,
+    /// Policies take turns to close their periods, as fast as expiry may go, and a lower `keep_periods` removes periods.
+    PacedClosing,
+    /// An attempt that got a 429 has its `Retry-After`.
+    WaitsOfRefusals,
 }
 
 impl Capability {

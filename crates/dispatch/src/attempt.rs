@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use onceward_core::{
     codec,
+    format::{Capability, Format},
     rows::RowsError,
     seams::{Clock, Entropy},
     time::ShardTime,
@@ -41,7 +42,7 @@ use crate::{
 /// The statuses by which a receiver rejects an OAuth token. 403 is included because a token that was issued before the
 /// client got its role causes it.
 const TOKEN_REJECTED_STATUSES: [u16; 2] = [401, 403];
-const TOO_MANY_REQUESTS: u16 = 429;
+pub(crate) const TOO_MANY_REQUESTS: u16 = 429;
 
 /// The state that all dispatchers of a node share.
 pub(crate) struct DispatchContext {
@@ -99,6 +100,7 @@ struct DeliveryRows {
     event: Option<MessageMetadata>,
     /// See [`InboxEvent::predates_successors`].
     predates_successors: bool,
+    format: Format,
 }
 
 /// An endpoint's URL, headers and credentials, decrypted for one attempt.
@@ -279,7 +281,7 @@ impl DispatchContext {
     async fn send(&self, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
         let StartedDelivery { endpoint, item, .. } = started;
         let PreparedAttempt { found, outgoing, now, renewal, started_wall_ms } = prepared;
-        let DeliveryRows { target, delivery, event, predates_successors } = found;
+        let DeliveryRows { target, delivery, event, predates_successors, format } = found;
         let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
@@ -357,6 +359,7 @@ impl DispatchContext {
                 answered,
                 started_wall_ms,
                 crate::recorded_url(&target.url, target.password.as_ref()),
+                refused_for.filter(|_| format.supports(Capability::WaitsOfRefusals)),
             ),
         };
         log_attempt(&outcome);
@@ -427,18 +430,33 @@ fn read_delivery_rows(
         let event = webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?;
         let predates_successors = QualifiedInboxName::from_url(&target.url).is_some()
             && onceward_core::replay::predates_successors(rows, delivery.endpoint.app, delivery.item.message)?;
-        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, predates_successors }))
+        let format = Format::load(rows)?;
+        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, predates_successors, format }))
     })
 }
 
-/// Converts a response to the form that is stored. For an incomplete response, only the error message is stored.
-fn stored_response(answered: AttemptResponse, started_wall_ms: u64, url: String) -> ReceiverResponse {
+/// Converts a response to the form that is stored. For an incomplete body, the error message is stored.
+fn stored_response(
+    answered: AttemptResponse,
+    started_wall_ms: u64,
+    url: String,
+    refused_for: Option<Duration>,
+) -> ReceiverResponse {
     let duration_ms = u32::try_from(answered.took.as_millis()).unwrap_or(u32::MAX);
-    let (status_code, body, truncated) = match answered.failure {
-        Some(failure) => (0, failure.to_string(), false),
-        None => (answered.status, answered.body, answered.truncated),
+    let (body, truncated) = match answered.failure {
+        Some(failure) => (failure.to_string(), false),
+        None => (answered.body, answered.truncated),
     };
-    ReceiverResponse { status_code, body, truncated, duration_ms, started_wall_ms, url }
+    let retry_after_ms = refused_for.and_then(|wait| u32::try_from(wait.as_millis()).ok());
+    ReceiverResponse {
+        status_code: answered.status,
+        body,
+        truncated,
+        duration_ms,
+        started_wall_ms,
+        url,
+        retry_after_ms,
+    }
 }
 
 /// How soon an attempt's outcome must be written to the log.

@@ -116,6 +116,10 @@ pub const DISCORD_WAIT_MAX: Duration = Duration::from_secs(60);
 pub const EARLY_RETRY_WAIT_MIN: Duration = Duration::from_millis(50);
 /// The most messages of an endpoint that wait for an early retry. Each takes about 150 bytes.
 pub const EARLY_RETRIES_MAX: usize = 8_192;
+/// How many deliveries of an endpoint a new leader reads at once to find the refused ones, and how many such pages
+/// before it pauses for [`FAILURE_SCAN_DELAY`].
+pub const RECALL_PAGE: usize = 32;
+pub const RECALL_PAGES_AT_ONCE: usize = 4;
 /// For how long 429s postpone a delivery's last attempt, and by how much each does.
 pub const POSTPONE_FOR: Duration = Duration::from_secs(3_600);
 pub const POSTPONE_BY: Duration = Duration::from_secs(300);

@@ -5,12 +5,13 @@
 //! writes their outcomes to the log in batches, which are called *reports*. A delivery stays due until its outcome is
 //! applied. That gives at-least-once delivery: if the leader dies between an attempt and its report, the next leader
 //! sends the message again. So a crash of the actor loses no delivery, but only unreported outcomes, and the state of
-//! its rate limits, probes and early retries.
+//! its rate limits and probes.
 //!
 //! Each endpoint with work has an [`EndpointQueue`]: its due deliveries, its rate limit and its running attempts.
 //! Applications are served round-robin, and so are the endpoints of each, one attempt at a time. An attempt needs a
 //! *permit* from the node. Failing endpoints may hold at most half of the permits, and together with untested ones
 //! three quarters (a bulkhead). So receivers that are known to hang can't take all permits from the healthy ones.
+//! Half of the permits are only for endpoints that have no attempt in flight, so neither can those that begin to hang.
 //!
 //! Attempts and reports run in their own tasks, and send the actor a [`DispatcherEvent`] when they end.
 
@@ -43,6 +44,7 @@ use crate::{
     feed::{ChangedEndpoints, ShardFeed, read},
     pending_outcomes::PendingOutcomes,
     permits::{EndpointHealth, PayloadBytesGuard, Permit},
+    recall::{RecallCursor, RecalledRefusal, next_refusals},
     report_writer::ReportWriter,
     scheduler::EndpointScheduler,
     throttle::{Throttle, try_acquire_all},
@@ -69,6 +71,11 @@ pub(crate) enum DispatcherEvent {
     ScanFailures {
         term: u64,
         after: Option<EndpointKey>,
+    },
+    /// Reads the next deliveries, to learn which got a 429 under the previous leader.
+    Recall {
+        term: u64,
+        cursor: RecallCursor,
     },
     Touched(ChangedEndpoints),
     /// The dispatcher's timer has fired: an endpoint's wait or the dispatcher's own pause is over, or a batch of
@@ -180,6 +187,7 @@ impl Actor for DispatcherActor {
             DispatcherEvent::CaughtUp { term, covered } => state.on_caught_up(term, covered, &myself),
             DispatcherEvent::Load { term, after } => state.load_pending_endpoints(term, after, &myself)?,
             DispatcherEvent::ScanFailures { term, after } => state.load_failing_endpoints(term, after, &myself)?,
+            DispatcherEvent::Recall { term, cursor } => state.recall_refusals(term, cursor, &myself)?,
             DispatcherEvent::Touched(touched) => state.on_endpoints_changed(touched, &myself),
             DispatcherEvent::Tick => {
                 state.timer = None;
@@ -265,6 +273,30 @@ impl Dispatcher {
         self.leads_since = Instant::now();
         let _ = myself.cast(DispatcherEvent::Load { term, after: None });
         let _ = myself.cast(DispatcherEvent::ScanFailures { term, after: None });
+        let _ = myself.cast(DispatcherEvent::Recall { term, cursor: RecallCursor::After(None) });
+    }
+
+    fn recall_refusals(
+        &mut self,
+        term: u64,
+        cursor: RecallCursor,
+        myself: &ActorRef<DispatcherEvent>,
+    ) -> Result<(), RowsError> {
+        if self.phase != LeadershipPhase::Leading(term) {
+            return Ok(());
+        }
+        let (found, next) = match self.feed.now() {
+            Some(now) => read(&*self.feed, |rows| next_refusals(rows, cursor, now))?,
+            None => (Vec::new(), Some(cursor)),
+        };
+        for RecalledRefusal { endpoint, delivery, wait } in found {
+            self.scheduler.get_or_create(endpoint).recall_refusal(delivery, wait, Instant::now());
+            self.scheduler.reschedule(endpoint);
+        }
+        if let Some(cursor) = next {
+            myself.send_after(FAILURE_SCAN_DELAY, move || DispatcherEvent::Recall { term, cursor });
+        }
+        Ok(())
     }
 
     /// Reads one page of endpoints to learn which were failing before this node took over, and schedules the next page.
@@ -572,7 +604,9 @@ impl Dispatcher {
                 }
                 DeliveryVerdict::Succeeded => {
                     queue.probes.record_success();
-                    queue.adjust_concurrency(true);
+                    // A receiver whose bodies stall holds its permits as one that hangs does.
+                    let took = Duration::from_millis(outcome.response.duration_ms.into());
+                    queue.adjust_concurrency(took < self.node.config.timeout);
                 }
                 // An extra attempt must not cost the others their connections.
                 _ if delivery.is_early_retry() => {}

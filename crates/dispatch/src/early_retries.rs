@@ -1,7 +1,7 @@
 //! The messages of an endpoint that got a 429, and when each may have an [early retry](crate::pace).
 //!
-//! The list is only in the leader's memory. A message that isn't in it waits for its scheduled retry, and joins if that
-//! gets a 429 too.
+//! The list is only in the leader's memory, and a new leader [recalls](crate::recall) it. A message that isn't in it waits
+//! for its scheduled retry, and joins if that gets a 429 too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,6 +59,14 @@ impl EarlyRetries {
         if self.refused.len() < EARLY_RETRIES_MAX {
             let (next_wait, wait_ends) = ((2 * wait).min(RETRY_AFTER_MAX), now + wait.max(retry_after));
             self.refused.insert(message, RefusedMessage { next_wait, wait_ends, payload_bytes });
+        }
+    }
+
+    /// Adds a message that got its 429 under an earlier leader.
+    pub(crate) fn recall(&mut self, DueDelivery { item, payload_bytes }: DueDelivery, wait: Duration, now: Instant) {
+        if !self.refused.contains_key(&item.message) {
+            self.refuse(item.message, payload_bytes, wait, now);
+            self.resume(item.message);
         }
     }
 

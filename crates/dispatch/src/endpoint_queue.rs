@@ -1,7 +1,7 @@
 //! The dispatcher's in-memory queue and limits for one endpoint. Pending deliveries stay in the shard's rows, and only
 //! the next few are buffered here.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use onceward_core::{
     time::ShardTime,
@@ -220,6 +220,14 @@ impl EndpointQueue {
         }
     }
 
+    /// Lets a message that got its 429 under an earlier leader have early retries.
+    pub(crate) fn recall_refusal(&mut self, refused: DueDelivery, wait: Duration, now: Instant) {
+        if !self.started_items.contains_key(&refused.item.message) {
+            self.early_retries.recall(refused, wait, now);
+            self.mark_changed();
+        }
+    }
+
     /// Returns the next delivery to start, without removing it.
     pub(crate) fn peek_next(&self) -> Option<DueDelivery> {
         self.read_ahead.peek()
@@ -316,8 +324,6 @@ impl EndpointQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use bytes::Bytes;
     use onceward_core::codec;
 

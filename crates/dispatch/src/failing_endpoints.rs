@@ -128,6 +128,7 @@ mod tests {
             duration_ms: 1,
             started_wall_ms: at,
             url: "https://shop.example/".to_owned(),
+            retry_after_ms: None,
         };
         DeliveryOutcome {
             app: AppId::OPERATIONAL,

@@ -39,6 +39,7 @@ mod pending_outcomes;
 mod permits;
 mod probes;
 mod read_ahead;
+mod recall;
 mod report_writer;
 mod resolve;
 mod scheduler;

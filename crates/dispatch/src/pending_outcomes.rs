@@ -155,6 +155,7 @@ mod tests {
             duration_ms: 1,
             started_wall_ms: 1,
             url: String::new(),
+            retry_after_ms: None,
         };
         let (endpoint_key, item) = (EndpointKey { app, endpoint }, DueIndexEntry { at: ShardTime(number), message });
         let (health, began) = (EndpointHealth::Healthy, Instant::now());

@@ -30,6 +30,9 @@ impl EndpointHealth {
 pub(crate) struct AttemptPermits {
     /// Three nested limits: for failing endpoints, for failing and unknown ones together, and for all endpoints.
     semaphores: [Arc<Semaphore>; 3],
+    /// How many attempts in flight are not the only one of their endpoint, and the limit on that.
+    further: AtomicUsize,
+    further_max: usize,
     /// The bytes of all payloads in flight.
     payload_bytes: Arc<AtomicUsize>,
     /// Allows one payload of more than [`LARGE_PAYLOAD_BYTES`] to be read and signed at a time.
@@ -53,7 +56,26 @@ impl AttemptPermits {
     pub(crate) fn new(in_flight_max: usize) -> AttemptPermits {
         let all = in_flight_max.clamp(4, Semaphore::MAX_PERMITS);
         let semaphores = [all / 2, all - all / 4, all].map(|permits| Arc::new(Semaphore::new(permits)));
-        AttemptPermits { semaphores, payload_bytes: Arc::default(), large_payload: Semaphore::new(1) }
+        let (further, further_max) = (AtomicUsize::new(0), all / 2);
+        AttemptPermits {
+            semaphores,
+            further,
+            further_max,
+            payload_bytes: Arc::default(),
+            large_payload: Semaphore::new(1),
+        }
+    }
+
+    /// Returns how many more attempts may start to endpoints that have one in flight already.
+    pub(crate) fn further_available(&self) -> usize {
+        self.further_max.saturating_sub(self.further.load(Relaxed))
+    }
+
+    /// Records a change in the number of an endpoint's attempts in flight.
+    pub(crate) fn count_further(&self, before: usize, after: usize) {
+        if before.max(after) > 1 {
+            self.further.fetch_add(after.saturating_sub(1).wrapping_sub(before.saturating_sub(1)), Relaxed);
+        }
     }
 
     /// Returns the capacity that is still available to endpoints of this health class and the worse ones together.

@@ -114,6 +114,7 @@ impl EndpointScheduler {
         let queue = self.by_endpoint.get_mut(&endpoint)?;
         let (health, next) = (queue.health(), queue.start_next(now)?);
         let payload_bytes = next.payload_bytes as usize;
+        self.node.permits.count_further(queue.in_flight().attempts - 1, queue.in_flight().attempts);
         self.shares.start_attempt(endpoint.app, health, payload_bytes);
         Some(StartedDelivery { endpoint, item: next.item, payload_bytes, health, began: now })
     }
@@ -125,7 +126,9 @@ impl EndpointScheduler {
         now: Instant,
     ) {
         if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
+            let before = queue.in_flight().attempts;
             queue.end_attempt(payload_bytes, began, now);
+            self.node.permits.count_further(before, queue.in_flight().attempts);
         }
         self.shares.end_attempt(endpoint.app, health, payload_bytes);
         self.release_held_back(endpoint.app);
@@ -185,5 +188,6 @@ impl EndpointScheduler {
 impl Drop for EndpointScheduler {
     fn drop(&mut self) {
         self.node.stats.endpoint_queues.sub(self.by_endpoint.len() as u64);
+        self.by_endpoint.values().for_each(|queue| self.node.permits.count_further(queue.in_flight().attempts, 0));
     }
 }

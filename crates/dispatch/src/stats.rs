@@ -64,13 +64,13 @@ impl OutcomeClass {
             (Some(AttemptFailure::Refused(_) | AttemptFailure::RefusedName(_) | AttemptFailure::HttpsOnly), _) => {
                 OutcomeClass::Blocked
             }
-            (Some(AttemptFailure::NoResponse(_) | AttemptFailure::Incomplete(_)), _) => OutcomeClass::TimedOut,
-            (Some(_), _) => OutcomeClass::Failed,
-            (None, 200..300) => OutcomeClass::Success,
-            (None, 300..400) => OutcomeClass::Redirect,
-            (None, 400..500) => OutcomeClass::ClientError,
-            (None, 500..600) => OutcomeClass::ServerError,
-            (None, _) => OutcomeClass::Other,
+            (Some(AttemptFailure::NoResponse(_)), _) => OutcomeClass::TimedOut,
+            (Some(_), 0) => OutcomeClass::Failed,
+            (_, 200..300) => OutcomeClass::Success,
+            (_, 300..400) => OutcomeClass::Redirect,
+            (_, 400..500) => OutcomeClass::ClientError,
+            (_, 500..600) => OutcomeClass::ServerError,
+            _ => OutcomeClass::Other,
         }
     }
 }

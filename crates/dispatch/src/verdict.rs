@@ -26,14 +26,13 @@ pub(crate) fn apply_chat_service_rules(mut response: AttemptResponse, preset: Op
 }
 
 /// Decides whether a delivery has succeeded, is retried or has failed for good. `tries` is the number of scheduled
-/// attempts before this one.
+/// attempts before this one. The response's head decides, even if its body breaks off.
 pub(crate) fn verdict(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
-    let complete = response.failure.is_none();
     match response.status {
-        _ if complete && response.directive == Some(ReceiverDirective::Disable) => DeliveryVerdict::Gone,
-        200..300 if complete => DeliveryVerdict::Succeeded,
-        GONE if complete => DeliveryVerdict::Gone,
-        _ if complete && response.directive == Some(ReceiverDirective::Abort) => DeliveryVerdict::Refused,
+        _ if response.directive == Some(ReceiverDirective::Disable) => DeliveryVerdict::Gone,
+        200..300 => DeliveryVerdict::Succeeded,
+        GONE => DeliveryVerdict::Gone,
+        _ if response.directive == Some(ReceiverDirective::Abort) => DeliveryVerdict::Refused,
         _ => verdict_after_failure(response, tries, schedule, nonce),
     }
 }
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_2xx_response_means_success_and_410_means_gone() {
+    fn a_2xx_means_success_and_410_means_gone() {
         for status in [200, 204, 299] {
             assert_eq!(verdict_for(status, 9, None), DeliveryVerdict::Succeeded);
         }
@@ -125,9 +124,9 @@ mod tests {
         for status in [0, 100, 199, 300, 301, 302, 304, 307, 400, 404, 409, 429, 500, 503] {
             assert_eq!(verdict_for(status, 0, None), retry_s(5), "{status}");
         }
-        for status in [200, 410] {
+        for (status, expected) in [(200, DeliveryVerdict::Succeeded), (410, DeliveryVerdict::Gone)] {
             let cut = AttemptResponse { status, failure: Some(AttemptFailure::Closed), ..AttemptResponse::default() };
-            assert_eq!(verdict(&cut, 9, &DispatchConfig::default().schedule, 0), DeliveryVerdict::Exhausted);
+            assert_eq!(verdict(&cut, 9, &DispatchConfig::default().schedule, 0), expected);
         }
     }
 

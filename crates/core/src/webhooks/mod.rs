@@ -84,7 +84,7 @@ pub use background::scheduler::next_batch_due;
 pub use command::{RequestIdempotencyKey, WebhookAction, WebhookCommand, WebhookRefusal, WebhookReply};
 pub use deliveries::dispatch::{
     DeliveryTarget, DueDelivery, DueIndexEntry, EndpointKey, PendingDelivery, due_deliveries, endpoints_after,
-    has_running_jobs, is_inbox_endpoint, pending_delivery, pending_endpoints, read_delivery_target,
+    has_running_jobs, is_inbox_endpoint, last_response, pending_delivery, pending_endpoints, read_delivery_target,
     read_message_metadata, recent_failed_responses,
 };
 pub(crate) use deliveries::ordering::QueueId;

@@ -389,6 +389,30 @@ async fn short_schedule_loses_nothing_to_a_receivers_limit_even_if_the_leader_ch
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_leader_goes_on_with_early_retries_and_keeps_their_waits() {
+    for (ordering, retry_after_s) in
+        [(DeliveryOrder::BestEffort, 1), (DeliveryOrder::Fifo, 1), (DeliveryOrder::Fifo, 4)]
+    {
+        let mut setup = Setup::new(token_bucket(1.0, 1.0), (Some(retry_after_s), 20), 0).await;
+        setup.set_schedule(&[3_600]);
+        setup.patch(EndpointPatch { ordering: Some(ordering), ..EndpointPatch::default() });
+        setup.publish(60);
+        for term in 2..40 {
+            sleep(Duration::from_millis(7_300)).await;
+            setup.shards[0].term.send_replace(Some(term));
+        }
+        assert_eq!(setup.shards[0].pending(), 0, "{ordering:?}, {retry_after_s} s");
+    }
+    let mut setup = Setup::new(refuse_if(|at_s, _| at_s < 10.0), (Some(100), 20), 0).await;
+    setup.set_schedule(&[3_600]);
+    setup.publish(100);
+    sleep(MINUTE).await;
+    setup.shards[0].term.send_replace(Some(2));
+    sleep(2 * MINUTE).await;
+    assert!(setup.accepted() == 100 && (100.0..103.0).contains(&setup.times_of(200)[0]), "{:?}", setup.times_of(200));
+}
+
+#[tokio::test(start_paused = true)]
 async fn redeliveries_are_not_lost_to_a_receivers_limit() {
     let mut limit = token_bucket(1.0, 5.0);
     let rule = Box::new(move |at_s, number| if at_s < 7_000.0 { 500 } else { limit(at_s, number) });

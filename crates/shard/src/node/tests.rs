@@ -773,6 +773,7 @@ async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
         duration_ms: 1,
         started_wall_ms: 1,
         url: String::new(),
+        retry_after_ms: None,
     };
     let outcome = DeliveryOutcome {
         app: app.id,

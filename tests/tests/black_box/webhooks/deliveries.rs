@@ -217,9 +217,12 @@ async fn delivery_has_one_total_deadline_even_if_the_receiver_hangs_or_trickles_
     }
     for (name, _) in ways {
         let message = api.publish(name, "t", &json!({})).await;
-        let attempts = api.wait_attempts(name, &message.id, 2, SOON).await;
-        let (last, first) = (&attempts[0], &attempts[1]);
-        assert_eq!((&last["status"], &first["status"]), (&json!(0), &json!(2)), "{attempts:?}");
+        // The status decides, so a 200 whose body stalls is not sent again.
+        let statuses: &[u64] = if name == "drip-body" { &[0] } else { &[0, 2] };
+        let attempts = api.wait_attempts(name, &message.id, statuses.len(), SOON).await;
+        assert!(attempts.iter().map(|attempt| &attempt["status"]).eq(statuses), "{attempts:?}");
+        assert_eq!(attempts[0]["responseStatusCode"], 200);
+        let first = attempts.last().unwrap();
         let took_ms = first["responseDurationMs"].as_i64().unwrap();
         assert!((TIMEOUT_MS - 50..TIMEOUT_MS + 2_000).contains(&took_ms), "{name}: {first}");
     }

@@ -166,6 +166,34 @@ async fn an_account_with_a_hundred_slow_receivers_and_large_messages_delays_no_o
     assert_deliveries("/normal", &receiver.deliveries("/normal"), &accepted, &normal.secret);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn receivers_that_begin_to_hang_together_leave_permits_for_a_quiet_one() {
+    // No attempt that hangs ends before the test does.
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.timeout_ms", 120_000).start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    let apps = Vec::from_iter((0..250).map(|n| format!("app-{n}")));
+    for app in apps.iter().map(String::as_str).chain(["quiet"]) {
+        api.create_app(app).await;
+        api.create_endpoint(app, &receiver, if app == "quiet" { "/quiet" } else { "/hangs" }, json!({})).await;
+    }
+    let publish = async |app: &str, count| {
+        let messages = vec![json!({ "account": app, "eventType": "t", "payload": {} }); count];
+        api.try_json("POST", "/v1/messages", &json!({ "messages": messages })).await.unwrap().expect_status(200);
+    };
+    // Half of them are known to be healthy.
+    for app in &apps[..125] {
+        publish(app, 2).await;
+    }
+    receiver.wait("/hangs", 250, SOON).await;
+    receiver.behave("/hangs", Behaviour::Hang);
+    for app in apps.iter().rev() {
+        publish(app, 8).await;
+    }
+    receiver.wait("/hangs", 250 + 600, SOON).await;
+    publish("quiet", 1).await;
+    receiver.wait("/quiet", 1, SOON).await;
+}
+
 /// A log entry must also be limited by its work: sixteen messages to a hundred endpoints have few bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn account_with_large_fan_out_does_not_starve_other_accounts_commands() {

@@ -70,6 +70,31 @@ async fn message_comes_again_after_the_wait_of_its_429_and_not_by_the_schedule()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_messages_come_again_after_a_kill_but_not_before_their_retry_after() {
+    let mut cluster = cluster().data_shards(1).start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    for (app, wait_s, ordering) in [("patient", "3000", None), ("busy", "2", None), ("ordered", "2", Some("fifo"))] {
+        api.create_app(app).await;
+        let (path, options) = (format!("/{app}"), json!({ "retryScheduleSeconds": [3_600], "ordering": ordering }));
+        api.create_endpoint(app, &receiver, &path, options).await;
+        receiver.behave(&path, too_many_requests(&[("retry-after", wait_s)]));
+        for number in 0..40 {
+            let message = api.publish(app, "t", &json!({})).await.id;
+            if ordering.is_none() || number == 0 {
+                until("it was refused", SOON, async || !api.attempts(app, &message).await.is_empty()).await;
+            }
+        }
+    }
+    cluster.kill_all();
+    let before = receiver.count("/patient");
+    ["/patient", "/busy", "/ordered"].into_iter().for_each(|path| receiver.behave(path, Behaviour::Answer(200)));
+    cluster.start_all();
+    let accepted = |path| receiver.deliveries(path).iter().filter(|delivery| delivery.status == 200).count();
+    until("all have come", crate::WAIT_MAX, async || accepted("/busy") >= 40 && accepted("/ordered") >= 40).await;
+    assert_eq!(receiver.count("/patient"), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resend_waits_for_the_running_attempt_whose_success_stands() {
     let cluster = cluster().data_shards(1).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));

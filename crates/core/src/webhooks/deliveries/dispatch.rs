@@ -256,6 +256,23 @@ pub fn endpoints_after(
     found.iter().map(|(key, _)| EndpointKey::from_row_key(key)).collect()
 }
 
+/// Returns the response to the last attempt of a delivery, and when it was recorded.
+pub fn last_response(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    message: MessageId,
+) -> Result<Option<(ShardTime, ReceiverResponse)>, RowsError> {
+    let (prefix, mut before) = (keys::message_attempts_prefix(endpoint.app, message), None::<Bytes>);
+    while let Some((key, value)) = rows.scan_back(Table::State, &prefix, before.as_deref(), 1)?.pop() {
+        let attempt: AttemptRow = decode(&key, &value)?;
+        if attempt.endpoint == endpoint.endpoint {
+            return Ok(keys::parse_trailing_id(&key).map(|id| (id.created_at(), attempt.response)));
+        }
+        before = Some(key);
+    }
+    Ok(None)
+}
+
 /// Returns the responses to an endpoint's most recent attempts, newest first. It stops at the first success, or at an
 /// attempt to a different URL.
 pub fn recent_failed_responses(

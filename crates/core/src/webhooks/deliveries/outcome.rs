@@ -64,6 +64,9 @@ pub struct ReceiverResponse {
     /// When the attempt began, by the wall clock. It is only for display.
     pub started_wall_ms: u64,
     pub url: String,
+    /// The wait that a 429 has asked for, which a new leader must know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_ms: Option<u32>,
 }
 
 /// The dispatcher's decision on what happens to a delivery after an attempt.

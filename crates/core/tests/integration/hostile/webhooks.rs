@@ -478,6 +478,7 @@ fn longest_outcome() -> DeliveryOutcome {
         duration_ms: u32::MAX,
         started_wall_ms: u64::MAX,
         url: "u".repeat(URL_BYTES_MAX),
+        retry_after_ms: None,
     };
     let key = EndpointKey { app: FIXTURE_IDS.apps[0], endpoint: longest };
     let verdict = DeliveryVerdict::Retry { after_us: u64::MAX };

@@ -98,6 +98,7 @@ pub fn answered(status_code: u16) -> ReceiverResponse {
         duration_ms: 12,
         started_wall_ms: 1_700_000_000_000,
         url: "https://receiver.example/hook".to_owned(),
+        retry_after_ms: None,
     }
 }
 

@@ -20,6 +20,7 @@ async fn record(api: &TestApi, message: &str, tries_before: u16, status_code: u1
             duration_ms: 12,
             started_wall_ms: WALL_MS + u64::from(tries_before),
             url: "https://example.com/hook".to_owned(),
+            retry_after_ms: None,
         },
         verdict,
     };
