@@ -19,7 +19,7 @@ use crate::{
         keys::{self, Kind},
     },
     command::{Command, EntryBatch, Reply},
-    expire::{ExpiryAction, expire},
+    expire::{ExpiryAction, ROWS_MAX, expire},
     faults::{self, Fault},
     format::Format,
     idempotency::{DueRecords, RecordTx},
@@ -225,7 +225,7 @@ impl ShardStateMachine {
             Some(kind) if Kind::DELETED_WITH_POLICY.contains(&kind) => {
                 Ok((ExpiryAction::Leave, LimitsTx::new(rows, limits, now).purge_batch(row)?))
             }
-            _ => Ok((LimitsTx::new(rows, limits, now).process_due_row(row)?, 0)),
+            _ => Ok((LimitsTx::new(rows, limits, now).process_due_row(row, limit.min(ROWS_MAX) as usize)?, 0)),
         })
     }
 

@@ -68,6 +68,8 @@ pub struct NodeStats {
     pub tokens_debited: u64,
     /// How long the oldest expired row has been waiting to be handled, over all shards that this node leads.
     pub expiry_late: Duration,
+    /// How long the oldest due period of a quota has been waiting to be closed or removed, on those shards.
+    pub closing_late: Duration,
     /// The number of indeterminate idempotency keys on the shards that this node leads. At most one page is counted per
     /// shard.
     pub keys_indeterminate: u64,

@@ -48,8 +48,14 @@ pub const QUOTA_SLACK_US: u64 = 3_600_000_000;
 
 /// The maximum number of closed periods that a quota keeps for each key, and of periods on one page.
 pub const PERIODS_MAX: usize = 1_000;
-/// The maximum number of periods that one log entry closes or removes. Checks wait behind that entry.
-pub const CLOSING_BATCH_MAX: usize = 8;
+/// How many due periods an `Expire` closes or removes at least. In format 9, that is also the most.
+pub const CLOSING_BATCH_MIN: usize = 8;
+/// Closing a period costs about as much as deleting this many rows.
+pub const ROWS_PER_PERIOD: usize = 4;
+/// How far the closer may be overdue in the expiry table. At that lateness, expiry lets a shard close 960 periods a second.
+pub const CLOSER_LATE_US_MAX: u64 = 3_000_000;
+/// How many groups of due periods take turns. Further ones wait until one of those is done.
+pub const CLOSING_TURNS_MAX: usize = 16;
 /// The maximum number of distinct expiry times among the credits of one key.
 pub const CREDIT_EXPIRIES_MAX: usize = 100;
 /// The most purchases that a key may have for listing and revoking to work, because both read all of them.

@@ -78,6 +78,8 @@ pub fn build_registry(stats: &NodeStats) -> Registry {
     let late_s = ConstGauge::new(stats.expiry_late.as_secs_f64());
     let late = "How long the oldest due row has been waiting for expiry, on the shards that this node leads";
     registry.register("expiry_late_seconds", late, late_s);
+    let late = "How long the oldest due period has been waiting to be closed, on the shards that this node leads";
+    registry.register("quota_closing_late_seconds", late, ConstGauge::new(stats.closing_late.as_secs_f64()));
     let disk = [
         ("disk_free_bytes", "Free bytes on the disk of the data directory", stats.disk_free_bytes.unwrap_or(0)),
         (

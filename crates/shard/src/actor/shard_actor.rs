@@ -346,6 +346,12 @@ impl Shard {
         (due < now).then(|| Duration::from_micros(now.since_us(due)))
     }
 
+    /// Returns how long the oldest due period of a quota has waited to be closed.
+    pub(crate) fn closing_lag(&self) -> Option<Duration> {
+        let now = self.group.shard_clock()?;
+        self.group.read(|rows| onceward_core::limits::closing_lag_ms(rows, now)).ok().map(Duration::from_millis)
+    }
+
     /// Returns the current shard time. After a restart that is `None`, and this call makes a leader start to recover
     /// its clock from the other replicas.
     pub(crate) fn clock_now(&self) -> Option<ShardTime> {

@@ -235,6 +235,7 @@ impl ClusterCalls for Node {
                 if leadership.am_leader {
                     let found = shard.group.read(|rows| list_unsettled(rows, PAGE_MAX));
                     stats.keys_indeterminate += found.map_or(0, |keys| keys.len() as u64);
+                    stats.closing_late = stats.closing_late.max(shard.closing_lag().unwrap_or_default());
                 }
                 stats.terms += leadership.term;
                 let applying = shard.group.apply_stats();

@@ -10,6 +10,29 @@ use super::{assign, call, check, item};
 use crate::{WAIT_MAX, attempts::strict, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_policy_is_closed_before_a_large_one_whose_lag_has_a_metric() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let api = cluster.api(1);
+    let end = Timestamp::now() + Duration::from_secs(25);
+    let anchor = format!("{:.0}", end - Duration::from_secs(86_400));
+    for (policy, keys) in [("large", 3_000), ("small", 3)] {
+        api.put_policy_until_in_force(policy, strict(json!({ "algorithm": "calendar", "rate": "9/day" }))).await;
+        for keys in Vec::from_iter((0..keys).map(|key| format!("{key:04}"))).chunks(100) {
+            let anchors = Value::from_iter(keys.iter().map(|key| json!({ "key": key, "anchor": anchor })));
+            let checks = Value::from_iter(keys.iter().map(|key| json!({ "checks": [item(policy, key, 1)] })));
+            call(&api, "POST", &format!("/v1/policies/{policy}/assignments"), json!({ "assignments": anchors })).await;
+            call(&api, "POST", "/v1/limits/batch", json!({ "requests": checks })).await.expect_status(200);
+        }
+    }
+    let is_final =
+        async |key: &str| api.get(&format!("/v1/limits/{key}/periods")).await.json()["data"][0]["final"] == true;
+    until("the small one is closed", WAIT_MAX, async || is_final("small/0002").await).await;
+    assert!(api.metric("onceward_quota_closing_late_seconds").await > 0.0);
+    until("all are closed", WAIT_MAX, async || api.metric("onceward_quota_closing_late_seconds").await == 0.0).await;
+    assert!(is_final("large/0000").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn period_totals_match_the_charges_and_a_final_period_survives_a_kill_of_all_nodes() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let api = cluster.api(1);

@@ -129,6 +129,11 @@ fn put_policy(
         {
             tx.start_quota_refresh_scan(name, &chain)?;
         }
+        if policy.spec.keep_periods() < chain.spec().keep_periods()
+            && tx.view().format()?.supports(crate::format::Capability::PacedClosing)
+        {
+            tx.start_trimming()?;
+        }
         chain.push(policy, tx.now);
     }
     tx.put_chain(name, chain);

@@ -12,7 +12,7 @@ use crate::{
         counter::{Counter, KeyWithPolicy, PeriodTally, ShardDate},
         policy::{Day, PolicyChain, ZoneOffsets},
         results::PeriodCharges,
-        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_leader_history},
+        tx::{CalendarSpan, LimitsView, closed_until_ms, read_chain, read_deleted_chains, read_leader_history},
     },
     placement::ShardIdAndCount,
     rows::{ReadRows, RowsError, Table, corruption_error, decode, read, read_clock},
@@ -166,7 +166,7 @@ impl PeriodsReader<'_> {
         has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.overlaps(span) };
         // Closing a period may start later ones that pay its debt, so a list can only be complete up to the closer's
         // progress.
-        let date_ms = self.date_ms.min(self.view.closed_until_ms()?);
+        let date_ms = self.date_ms.min(closed_until_ms(rows, Some(policy))?);
         let today = zone.transpose()?.flatten().map(|zone| Day::from_local_s(zone.monotonic_local_s(date_ms)));
         let is_over = today.is_some_and(|today| today > Day { year, month, day: day.unwrap_or(u8::MAX) });
         let review = match self.is_deleted {

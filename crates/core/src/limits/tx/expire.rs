@@ -13,7 +13,8 @@ use crate::{expire::ExpiryAction, time::ShardTime};
 
 impl LimitsTx<'_> {
     /// Handles a row that has become due in the expiry table, and returns whether to remove or reschedule it.
-    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
+    /// `rows_max` is the limit of the `Expire`.
+    pub(crate) fn process_due_row(&mut self, row: &Bytes, rows_max: usize) -> Result<ExpiryAction, RowsError> {
         let until = match Kind::from_key(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
             Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.expires_at()),
@@ -22,7 +23,11 @@ impl LimitsTx<'_> {
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,
             Some(Kind::BanBackfill) => self.backfill_bans()?,
-            Some(Kind::Closer) => self.close_period_batch()?,
+            // Only the closer may stay overdue, except at the end of time, when every row expires.
+            Some(Kind::Closer) => match self.close_period_batch(rows_max)? {
+                Some(due) if self.now.0 < u64::MAX => return Ok(ExpiryAction::RecheckAt(due)),
+                _ => None,
+            },
             Some(Kind::Leases) => self.process_due_leases(row)?,
             _ => return Err(corruption_error(Table::Expiry, row, "filed for a row that doesn't expire")),
         };

@@ -6,11 +6,13 @@ mod assignments;
 mod bans;
 mod buckets;
 mod counters;
+mod due_periods;
 mod expire;
 mod holds;
 mod leases;
 mod lost_periods;
 mod period_closer;
+mod period_rows;
 mod policies;
 mod purchases;
 
@@ -19,8 +21,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::{admitted_ids::*, buckets::*, leases::*, policies::*};
-pub use self::{assignments::*, holds::*, lost_periods::CalendarSpan, purchases::*};
+pub(crate) use self::{admitted_ids::*, buckets::*, due_periods::closed_until_ms, leases::*, policies::*};
+pub use self::{assignments::*, due_periods::closing_lag_ms, holds::*, lost_periods::CalendarSpan, purchases::*};
 use crate::{
     codec::{self, keys},
     format::Format,

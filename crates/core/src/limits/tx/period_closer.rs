@@ -1,163 +1,30 @@
-//! Stores and closes the periods that a quota keeps. A period has a row from its first charge on, keyed by its last
-//! day. The row is empty until the period is final, and then has its totals.
+//! Closes and removes the periods that a quota keeps.
 //!
-//! Each such row has one entry in an index by the date at which it is to be closed or removed. The expiry table goes by
+//! Each period's row has one entry in an index by the date at which it is to be closed or removed. The expiry table goes by
 //! the shard clock and not by the date, so it has just one entry for all periods: the *closer*, which handles a batch
-//! of the due ones each time it runs.
+//! of the due ones each time it runs. While more are due, it stays overdue in that table, so that expiry speeds up.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, LimitsView};
+use super::{
+    LimitsTx,
+    due_periods::{PeriodCloser, cursor_before_key, due_periods_after},
+};
 use crate::{
     codec::keys::{self, Kind, PeriodKey},
     format::Capability,
     limits::{
-        LimitEvent,
-        bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
-        counter::{KeyWithPolicy, PeriodTally, Quota, ShardDate},
-        policy::{Day, PolicyChain, parse_range},
+        bounds::{BUCKET_RECHECK_US, CLOSER_LATE_US_MAX, CLOSING_BATCH_MIN, ROWS_PER_PERIOD},
+        counter::{KeyWithPolicy, ShardDate},
+        policy::PolicyChain,
         results::PeriodCharges,
     },
     rows::{RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
 };
 
-#[derive(Debug, Serialize, Deserialize)]
-struct PeriodCloser {
-    /// The time at which the closer is scheduled in the expiry table.
-    due: ShardTime,
-    /// The scan's cursor: the index has no entry up to this key. It saves scanning over the tombstones of deleted
-    /// entries.
-    after: Bytes,
-}
-
-impl KeyWithPolicy<'_> {
-    pub(crate) fn period_row_key(&self, last_day: Day, epoch: u64) -> Bytes {
-        keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
-    }
-}
-
-impl LimitsView<'_> {
-    /// Returns whether a key can be invoiced. A client's address can't, unless it has an assigned plan, an
-    /// override or credits.
-    fn is_customer(&self, key_with_policy: &KeyWithPolicy<'_>, quota: &Quota) -> Result<bool, RowsError> {
-        Ok(!(quota.accounting.is_address || parse_range(key_with_policy.key).is_some())
-            || quota.accounting.has_credits()
-            || key_with_policy.spec().overrides.contains_key(key_with_policy.key)
-            || self.assignment(key_with_policy)?.plan.is_some())
-    }
-
-    /// Returns the date up to which all due periods have been closed or removed. It is in the past while the closer
-    /// lags.
-    pub(crate) fn closed_until_ms(&self) -> Result<u64, RowsError> {
-        let Some(PeriodCloser { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(u64::MAX) };
-        Ok(self.due_periods_after(&after, 1)?.pop().map_or(u64::MAX, |(_, due_ms, _)| due_ms))
-    }
-
-    /// Returns the next entries of the index of due periods, each as its index key, its due date and the period's row
-    /// key.
-    fn due_periods_after(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
-        let parse = |(scheduled, _): (Bytes, Bytes)| match keys::parse_due_period(&scheduled) {
-            Some((due_ms, row)) => Ok((scheduled, due_ms, row)),
-            None => Err(corruption_error(Table::State, &scheduled, "has no date")),
-        };
-        self.rows.scan(Table::State, &Kind::DuePeriod.prefix(), Some(after), limit)?.into_iter().map(parse).collect()
-    }
-}
-
 impl LimitsTx<'_> {
-    /// Updates the period rows of a quota from its tallies, and closes the periods that have become final. Returns
-    /// whether that has changed the quota.
-    pub(super) fn sync_period_rows(
-        &mut self,
-        key_with_policy: &KeyWithPolicy<'_>,
-        quota: &mut Quota,
-    ) -> Result<bool, RowsError> {
-        let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
-            return Ok(false);
-        };
-        let (keep_periods, now, mut has_changed) = (key_with_policy.spec().keep_periods(), self.now, false);
-        let is_final = |tally: &PeriodTally| tally.is_final(now);
-        quota.trim_journal();
-        if keep_periods == 0 && !quota.accounting.tallies.is_empty() {
-            self.update_losses((key_with_policy.policy, &key_with_policy.chain), |losses| {
-                for tally in &quota.accounting.tallies {
-                    if is_final(tally) { &mut losses.lost } else { &mut losses.unlisted }.add(tally.last_day);
-                }
-            })?;
-        }
-        let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
-        let keeps_all = !self.view().format()?.supports(Capability::OnlyBilledPeriods);
-        let is_customer = keeps_all || self.view().is_customer(key_with_policy, quota)?;
-        for tally in &mut quota.accounting.tallies {
-            let is_kept = keep_periods > 0 && (keeps_all || tally.is_billed(is_customer));
-            if is_kept && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
-                tally.clamp_start_to_previous_end(
-                    earlier_end_ms.max(self.last_final_end_ms(key_with_policy)?),
-                    date_ms,
-                    shortest_ms,
-                );
-            }
-            earlier_end_ms = tally.end_ms();
-            let scheduled =
-                (is_kept && !is_final(tally)).then(|| (tally.last_day, tally.next_close_check_ms(now, date_ms)));
-            has_changed |= is_final(tally) || scheduled != tally.scheduled;
-            self.reindex_period(key_with_policy, tally, scheduled)?;
-            if is_kept && is_final(tally) {
-                let (row, count) = (key_with_policy.period_row_key(tally.last_day, tally.first_epoch), tally.count());
-                let of_key = keys::period_by_key(
-                    key_with_policy.policy,
-                    key_with_policy.chain.created_revision,
-                    key_with_policy.key,
-                    tally.first_epoch,
-                );
-                self.put(of_key, &tally.last_day);
-                self.put(row.clone(), &Some(&count));
-                self.schedule_period_close(count.kept_until_ms(keep_periods), &row)?;
-                let policy_id =
-                    (!self.view().ignores_earlier_generations()?).then_some(key_with_policy.chain.created_revision);
-                self.state.notices.push(date.build_limit_notice(
-                    date_ms,
-                    key_with_policy,
-                    LimitEvent::PeriodClosed(count, policy_id),
-                ));
-            }
-        }
-        quota.accounting.tallies.retain(|tally| !is_final(tally));
-        Ok(has_changed)
-    }
-
-    fn last_final_end_ms(&self, key_with_policy: &KeyWithPolicy<'_>) -> Result<u64, RowsError> {
-        let prefix = keys::periods_by_key_prefix(
-            key_with_policy.policy,
-            key_with_policy.chain.created_revision,
-            key_with_policy.key,
-        );
-        let Some((row, last_day)) = self.rows.scan_back(Table::State, &prefix, None, 1)?.pop() else { return Ok(0) };
-        let period = key_with_policy.period_row_key(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
-        Ok(read::<Option<PeriodCharges>>(self.rows, &period)?.flatten().map_or(0, |count| count.end_ms))
-    }
-
-    fn reindex_period(
-        &mut self,
-        key_with_policy: &KeyWithPolicy<'_>,
-        tally: &mut PeriodTally,
-        scheduled: Option<(Day, u64)>,
-    ) -> Result<(), RowsError> {
-        let before = std::mem::replace(&mut tally.scheduled, scheduled);
-        if let Some((day, due_ms)) = before.filter(|_| before != scheduled) {
-            let row = key_with_policy.period_row_key(day, tally.first_epoch);
-            self.rows.delete(Table::State, keys::due_period(due_ms, &row));
-            self.rows.delete(Table::State, row);
-        }
-        let Some((day, due_ms)) = scheduled.filter(|_| before != scheduled) else { return Ok(()) };
-        let row = key_with_policy.period_row_key(day, tally.first_epoch);
-        self.put(row.clone(), &None::<PeriodCharges>);
-        self.schedule_period_close(due_ms, &row)
-    }
-
-    fn schedule_period_close(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
+    pub(super) fn schedule_period_close(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
         let scheduled = keys::due_period(due_ms, row);
         self.rows.put(Table::State, scheduled.clone(), Bytes::new());
         self.schedule_closer_by(self.shard_time_at_date(due_ms)?, Some(cursor_before_key(&scheduled)))
@@ -180,8 +47,11 @@ impl LimitsTx<'_> {
             before.iter().for_each(|it| self.rows.delete(Table::Expiry, keys::expiry_entry(it.due, &keys::CLOSER)));
             self.rows.put(Table::Expiry, keys::expiry_entry(due, &keys::CLOSER), Bytes::new());
         }
-        let (due, after) = before.map_or((due, after.clone()), |it| (it.due.min(due), it.after.min(after)));
-        self.put(keys::CLOSER.clone(), &PeriodCloser { due, after });
+        let closer = match before {
+            Some(it) => PeriodCloser { due: it.due.min(due), after: it.after.min(after), ..it },
+            None => PeriodCloser { due, after, backlog: Default::default() },
+        };
+        self.put(keys::CLOSER.clone(), &closer);
         Ok(())
     }
 
@@ -227,28 +97,63 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Runs the closer on one batch of due periods. Returns when it should run again, or `None` if nothing is left.
-    pub(super) fn close_period_batch(&mut self) -> Result<Option<ShardTime>, RowsError> {
-        let is_reviewing = self.refresh_next_quota_batch()?;
-        let Some(PeriodCloser { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
-        let date_ms = ShardDate::load(self.rows)?.map_or(0, |date| date.now_ms(self.now));
-        let mut batch = self.view().due_periods_after(&after, CLOSING_BATCH_MAX)?;
-        batch.retain(|(_, due_ms, _)| *due_ms <= date_ms);
-        if let Some((last, ..)) = batch.last() {
-            self.put(keys::CLOSER.clone(), &PeriodCloser { due, after: last.clone() });
+    /// Starts a background scan that removes the final periods sooner, after a policy has lowered `keep_periods`.
+    pub(crate) fn start_trimming(&mut self) -> Result<(), RowsError> {
+        let Some(mut closer) = read::<PeriodCloser>(self.rows, &keys::CLOSER)? else { return Ok(()) };
+        closer.backlog.trimmed_until = Some(closer.after.clone());
+        self.put(keys::CLOSER.clone(), &closer);
+        self.schedule_closer_by(self.now.plus_us(1), None)
+    }
+
+    /// Handles those of the next entries in the index whose periods are kept longer than their policies say.
+    fn trim_next_batch(&mut self, size: usize, date_ms: u64) -> Result<(), RowsError> {
+        let Some(mut closer) = read::<PeriodCloser>(self.rows, &keys::CLOSER)? else { return Ok(()) };
+        let Some(after) = closer.backlog.trimmed_until else { return Ok(()) };
+        let batch = due_periods_after(self.rows, &Kind::DuePeriod.prefix(), &after, size)?;
+        closer.backlog.trimmed_until = batch.get(size - 1).map(|(last, ..)| last.clone());
+        self.put(keys::CLOSER.clone(), &closer);
+        for (scheduled, due_ms, row) in batch {
+            if let Some(count) = read::<Option<PeriodCharges>>(self.rows, &row)?.flatten()
+                && let Some(PeriodKey { policy, created_revision, key, .. }) = keys::parse_period(&row)
+                && let Some(owner) = self.key_with_restorable_policy((policy, created_revision), key)?
+                && count.kept_until_ms(owner.spec().keep_periods()) < due_ms
+            {
+                self.rows.delete(Table::State, scheduled);
+                self.process_due_period(&row, date_ms)?;
+            }
         }
+        Ok(())
+    }
+
+    /// Runs the closer on one batch of due periods, in an `Expire` that may handle `rows_max` rows. Returns when it
+    /// should run again, which may be in the past, or `None` if nothing is left.
+    pub(super) fn close_period_batch(&mut self, rows_max: usize) -> Result<Option<ShardTime>, RowsError> {
+        let is_paced = self.view().format()?.supports(Capability::PacedClosing);
+        let size = if is_paced { (rows_max / ROWS_PER_PERIOD).max(CLOSING_BATCH_MIN) } else { CLOSING_BATCH_MIN };
+        let is_reviewing = self.refresh_next_quota_batch(size)?;
+        let date_ms = ShardDate::load(self.rows)?.map_or(0, |date| date.now_ms(self.now));
+        self.trim_next_batch(size, date_ms)?;
+        let Some(mut closer) = read::<PeriodCloser>(self.rows, &keys::CLOSER)? else { return Ok(None) };
+        let take = if is_paced { PeriodCloser::take_in_turns } else { PeriodCloser::take_in_order };
+        let batch = take(&mut closer, self.rows, date_ms, size)?;
+        self.put(keys::CLOSER.clone(), &closer);
         for (scheduled, _, row) in batch {
             self.rows.delete(Table::State, scheduled);
             self.process_due_period(&row, date_ms)?;
         }
         // Reload the cursor, because handling these periods may have indexed new entries before it.
-        let after = read::<PeriodCloser>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
-        let (due, after) = match self.view().due_periods_after(&after, 1)?.pop() {
-            Some((scheduled, due_ms, _)) => (Some(self.shard_time_at_date(due_ms)?), cursor_before_key(&scheduled)),
+        let PeriodCloser { due, after, backlog } = read(self.rows, &keys::CLOSER)?.unwrap_or(closer);
+        let (next_ms, after) = match due_periods_after(self.rows, &Kind::DuePeriod.prefix(), &after, 1)?.pop() {
+            Some((scheduled, due_ms, _)) => (Some(due_ms), cursor_before_key(&scheduled)),
             None => (None, keys::due_period(u64::MAX, &[])),
         };
-        let due = if is_reviewing { Some(self.now.plus_us(1)) } else { due };
-        Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &PeriodCloser { due, after })))
+        let has_backlog = is_reviewing || backlog != Default::default() || next_ms.is_some_and(|ms| ms <= date_ms);
+        let due = match next_ms {
+            _ if is_paced && has_backlog => Some(due.max(ShardTime(self.now.0.saturating_sub(CLOSER_LATE_US_MAX)))),
+            _ if is_reviewing => Some(self.now.plus_us(1)),
+            next_ms => next_ms.map(|ms| self.shard_time_at_date(ms)).transpose()?,
+        };
+        Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &PeriodCloser { due, after, backlog })))
     }
 
     fn process_due_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
@@ -288,7 +193,7 @@ impl LimitsTx<'_> {
     }
 
     /// Refreshes the next batch of rows in a quota's refresh scan. Returns false if no scan is pending.
-    fn refresh_next_quota_batch(&mut self) -> Result<bool, RowsError> {
+    fn refresh_next_quota_batch(&mut self, size: usize) -> Result<bool, RowsError> {
         let Some((review, after)) = self.rows.scan(Table::State, &Kind::QuotaRefreshScan.prefix(), None, 1)?.pop()
         else {
             return Ok(false);
@@ -303,20 +208,16 @@ impl LimitsTx<'_> {
         };
         let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row_key(policy, ""));
         let after = Some(decode::<Bytes>(&review, &after)?).filter(|after| after.starts_with(&prefix));
-        let found = self.rows.scan(Table::State, &prefix, after.as_deref(), CLOSING_BATCH_MAX)?;
+        let found = self.rows.scan(Table::State, &prefix, after.as_deref(), size)?;
         for (policy, key) in found.iter().filter_map(|(row, _)| keys::parse_counter(row)) {
             if let Some(chain) = chain.clone() {
                 self.refresh_quota(&KeyWithPolicy { chain, policy, key })?;
             }
         }
-        match found.get(CLOSING_BATCH_MAX - 1) {
+        match found.get(size - 1) {
             Some((last, _)) => self.put(review.clone(), last),
             None => self.rows.delete(Table::State, review.clone()),
         }
         Ok(true)
     }
-}
-
-fn cursor_before_key(row: &Bytes) -> Bytes {
-    row.slice(..row.len() - 1)
 }

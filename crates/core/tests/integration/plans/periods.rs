@@ -2,10 +2,12 @@
 
 use onceward_core::{
     codec::keys,
+    command::Command,
     format::{Format, RaiseFormat},
-    limits::bounds::{ADMITTED_ID_US, CLOSING_BATCH_MAX, LATE_SETTLE_US},
+    limits::bounds::{ADMITTED_ID_US, CLOSING_BATCH_MIN, LATE_SETTLE_US},
     replay::{EndLegacyHold, LegacyHold},
     system::{PolicyReply, SystemCommand, SystemReply},
+    time::ShardTime,
 };
 use serde_json::json;
 
@@ -89,12 +91,12 @@ fn debt_is_billed_only_in_the_period_that_caused_it() {
 
 #[test]
 fn many_periods_are_closed_in_batches_as_soon_as_the_date_passes_their_end() {
-    let (mut shard, keys) = (Shard::dated(quota_keeping_periods(1, "100/month", &[])), 3 * CLOSING_BATCH_MAX + 1);
+    let (mut shard, keys) = (Shard::dated(quota_keeping_periods(1, "100/month", &[])), 3 * CLOSING_BATCH_MIN + 1);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1 + key as u64)]));
     assert!(!shard.periods_page(JANUARY, None, 1).is_complete);
     shard.set_date(DATE_MS + 7 * DAY_MS);
     assert!(shard.periods_page(JANUARY, None, 1).is_complete && !shard.periods_page(on_day(2, 1), None, 1).is_complete);
-    for closed in [0, CLOSING_BATCH_MAX, 2 * CLOSING_BATCH_MAX, 3 * CLOSING_BATCH_MAX, keys, keys] {
+    for closed in [0, CLOSING_BATCH_MIN, 2 * CLOSING_BATCH_MIN, 3 * CLOSING_BATCH_MIN, keys, keys] {
         let listed = shard.periods(&JANUARY);
         assert!(listed.iter().all(|it| it.count.charged == 1 + it.key.parse::<u64>().unwrap()));
         assert_eq!(
@@ -102,19 +104,64 @@ fn many_periods_are_closed_in_batches_as_soon_as_the_date_passes_their_end() {
             [keys, closed, closed]
         );
         shard.now += 1;
-        shard.expire();
+        expire_rows(&mut shard, 24);
+    }
+}
+
+fn expire_rows(shard: &mut Shard, limit: u32) {
+    shard.apply(Command::Expire { up_to: ShardTime(shard.now), limit });
+}
+
+#[test]
+fn policies_take_turns_so_a_large_one_delays_no_invoice_of_another() {
+    let mut shard = Shard::dated(quota_keeping_periods(1, "100/month", &[]));
+    shard.policy("aaa", quota_keeping_periods(1, "100/month", &[]));
+    for (policy, keys) in [("aaa", 200), ("api", 6)] {
+        (0..keys).for_each(|key| _ = shard.checks(&[(policy, &key.to_string(), 1)]));
+    }
+    shard.set_date(DATE_MS + 7 * DAY_MS + 60_000);
+    for _ in 0..2 {
+        shard.now += 1;
+        assert!(!shard.periods(&JANUARY).iter().all(|period| period.is_final));
+        expire_rows(&mut shard, 24);
+    }
+    let page = shard.periods_page(JANUARY, None, 9);
+    assert!(page.is_complete && page.periods.iter().all(|period| period.is_final));
+    assert_eq!((page.periods.len(), shard.closed().len()), (6, 16));
+    assert!(closing_lag_ms(&shard.rows, ShardTime(shard.now)).unwrap() > 0);
+    assert!(shard.rows.scheduled()[0].0.0 < shard.now, "the closer stays overdue, so that expiry speeds up");
+    expire_rows(&mut shard, 400);
+    assert_eq!(shard.closed().len(), 116);
+    shard.idle(0);
+    assert_eq!((shard.closed().len(), closing_lag_ms(&shard.rows, ShardTime(shard.now)).unwrap()), (206, 0));
+}
+
+#[test]
+fn a_lower_keep_periods_deletes_the_older_periods_now_and_the_others_in_their_time() {
+    for (format, kept, later) in [(Format::NINE, 10, 10), (Format::TEN, 4, 0)] {
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(400, "100/day", &[]));
+        for _ in 0..10 {
+            shard.check(1);
+            shard.idle(DAY_US);
+        }
+        shard.policy("api", quota_keeping_periods(3, "100/day", &[]));
+        shard.idle(0);
+        assert_eq!(shard.rows_of(Kind::Period), kept, "format {format}");
+        shard.idle(45 * DAY_US);
+        shard.policy("api", quota_keeping_periods(400, "100/day", &[]));
+        assert_eq!(shard.history().len(), later, "format {format}");
     }
 }
 
 #[test]
 fn one_expiry_run_closes_at_most_one_batch_of_periods() {
     let mut shard = before_midnight(HOUR_US);
-    for key in 0..3 * CLOSING_BATCH_MAX {
+    for key in 0..3 * CLOSING_BATCH_MIN {
         shard.apply(checking(vec![CheckItem::new("api", key.to_string(), 1)], None));
     }
     shard.now += 3 * HOUR_US;
-    shard.expire();
-    assert_eq!(shard.closed().len(), CLOSING_BATCH_MAX);
+    expire_rows(&mut shard, 24);
+    assert_eq!(shard.closed().len(), CLOSING_BATCH_MIN);
 }
 
 #[test]
@@ -131,7 +178,7 @@ fn period_is_listed_under_the_end_date_that_follows_from_its_anchor() {
 
 #[test]
 fn policy_edit_also_applies_to_the_periods_of_idle_keys() {
-    let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_BATCH_MAX);
+    let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_BATCH_MIN);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1)]));
     assert_eq!(shard.rows_of_periods(), [0; 5]);
     shard.policy("api", quota_keeping_periods(3, "100/month", &[]));

@@ -55,6 +55,9 @@ struct StoredTally(
     #[serde(default)] Any,
 );
 
+#[derive(Deserialize)]
+struct StoredCloser(ShardTime, Bytes, #[serde(default)] (Vec<Bytes>, Option<Bytes>));
+
 impl Shard {
     /// Asserts that each period's row is scheduled once, where the closing task will find it in time. From format 8 on,
     /// the open rows of a policy that keeps periods must be exactly those of its tallies, and each final one must also
@@ -68,8 +71,8 @@ impl Shard {
         let dates: BTreeMap<Bytes, u64> =
             filed.iter().map(|(key, _)| keys::parse_due_period(key).unwrap()).map(|(ms, row)| (row, ms)).collect();
         assert_eq!(dates.len(), filed.len(), "a period is due twice");
-        if let Some((first, _)) = filed.first() {
-            self.assert_closer_finds(first);
+        if !filed.is_empty() {
+            self.assert_closer_finds(&filed);
         }
         if Format::load(&self.rows).unwrap() < Format::EIGHT {
             return;
@@ -118,10 +121,14 @@ impl Shard {
         })
     }
 
-    fn assert_closer_finds(&self, first: &Bytes) {
+    fn assert_closer_finds(&self, filed: &[Row]) {
         let closer = self.rows.state.get(&keys::CLOSER).expect("periods are filed, so there is a closer");
-        let (due, after): (ShardTime, Bytes) = codec::decode(closer).unwrap();
-        assert!(after < *first, "the closer has passed {first:?}");
+        let (StoredCloser(due, after, (turns, _)), first) = (codec::decode(closer).unwrap(), &filed[0].0);
+        for (entry, _) in filed.iter().take_while(|(entry, _)| *entry <= after) {
+            // The kind, the date, the kind of the period's row, and its policy's name with its length.
+            let group = &entry[..11 + usize::from(entry[10])];
+            assert!(turns.iter().any(|it| it.starts_with(group) && it < entry), "the closer has passed {entry:?}");
+        }
         assert!(
             self.rows.expiry.contains_key(&keys::expiry_entry(due, &keys::CLOSER)),
             "the closer is not filed at {due:?}"
