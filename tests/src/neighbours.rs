@@ -14,6 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
+    io::AsyncWriteExt,
     net::{TcpSocket, TcpStream},
     task::JoinSet,
     time::{MissedTickBehavior, interval},
@@ -46,6 +47,8 @@ const STORED_ATTEMPTS: usize = 1_000;
 /// How many endpoints of the hostile account respond slowly.
 const SLOW_ENDPOINTS: usize = 90;
 const SLOW: Duration = Duration::from_secs(5);
+/// How many applications have a receiver that hangs.
+const HANGING_APPS: usize = 250;
 /// The size of one of the hostile account's messages: almost the longest payload.
 const PAYLOAD_BYTES: usize = 250 << 10;
 /// The number of endpoints with the largest filter that together reach an application's limit of filter terms.
@@ -68,19 +71,25 @@ pub enum Attack {
     WrongTokens,
     /// Connections without a request, more than a node accepts.
     IdleSockets,
+    /// Connections from two addresses with half a request, more than a node accepts.
+    SlowCallers,
+    /// Messages to the endpoints of many applications, which all begin to hang.
+    HangingReceivers,
     /// Messages to endpoints with the costliest filters and templates.
     CostlyEndpoints,
 }
 
 impl Attack {
-    pub const ALL: [Attack; 7] = [
+    pub const ALL: [Attack; 9] = [
         Attack::DeniedChecks,
         Attack::EmptyFilters,
         Attack::HugeBodies,
         Attack::SlowEndpoints,
         Attack::WrongTokens,
         Attack::IdleSockets,
+        Attack::SlowCallers,
         Attack::CostlyEndpoints,
+        Attack::HangingReceivers,
     ];
 
     pub fn name(self) -> &'static str {
@@ -91,6 +100,8 @@ impl Attack {
             Attack::SlowEndpoints => "fan-out to slow endpoints",
             Attack::WrongTokens => "wrong tokens",
             Attack::IdleSockets => "idle sockets",
+            Attack::SlowCallers => "slow callers",
+            Attack::HangingReceivers => "hanging receivers",
             Attack::CostlyEndpoints => "costliest filters and templates",
         }
     }
@@ -103,7 +114,8 @@ impl Attack {
             Attack::HugeBodies => 20,
             Attack::SlowEndpoints => 3,
             Attack::CostlyEndpoints => 10,
-            Attack::IdleSockets => 400,
+            Attack::HangingReceivers => 125,
+            Attack::IdleSockets | Attack::SlowCallers => 400,
         }
     }
 }
@@ -273,6 +285,7 @@ struct AttackState {
     /// Two more applications with the same number of endpoints. Only those of `costly` have filters and templates.
     plain: String,
     costly: String,
+    hanging: Vec<String>,
     payload: String,
     huge: Vec<u8>,
     /// How many orders the normal account has had so far.
@@ -323,6 +336,13 @@ impl HostileAccount {
             }
         }
 
+        let hanging = Vec::from_iter((0..HANGING_APPS).map(|_| name()));
+        receiver.behave("/hangs", Behaviour::Hang);
+        for app in &hanging {
+            api.create_app(app).await;
+            api.create_endpoint(app, &receiver, "/hangs", json!({})).await;
+        }
+
         let guessers = apis
             .iter()
             .map(|api| ApiClient::with_token(api.url.clone(), "a-guess-of-a-token", NORMAL_ADDRESS))
@@ -340,6 +360,7 @@ impl HostileAccount {
             slow,
             plain,
             costly,
+            hanging,
             payload: "x".repeat(PAYLOAD_BYTES),
             huge: huge.into_bytes(),
             orders: normal.orders.clone(),
@@ -430,9 +451,18 @@ impl AttackState {
             }
             Attack::CostlyEndpoints => status(api.try_publish(&self.costly, &DEEP_MESSAGE).await),
             Attack::WrongTokens => status(self.guessers[number % self.guessers.len()].try_get("/v1/policies").await),
-            Attack::IdleSockets => {
+            Attack::HangingReceivers => {
+                let message =
+                    json!({ "account": self.hanging[number % HANGING_APPS], "eventType": "e", "payload": {} });
+                status(api.try_json("POST", "/v1/messages", &json!({ "messages": vec![message; 4] })).await)
+            }
+            Attack::IdleSockets | Attack::SlowCallers => {
+                let (host, bytes) = match attack {
+                    Attack::SlowCallers => (66 + (number % 2) as u8, &b"POST /v1/limits/check HTTP/1.1\r\nhost:"[..]),
+                    _ => (66, &b""[..]),
+                };
                 if self.sockets.lock().len() < self.apis.len() * (CONNECTIONS_MAX + 32)
-                    && let Some(socket) = idle_socket(&api.url).await
+                    && let Some(socket) = slow_socket(&api.url, host, bytes).await
                 {
                     self.sockets.lock().push(socket);
                 }
@@ -460,10 +490,12 @@ fn costliest_options() -> Value {
     json!({ "filter": filter, "template": Vec::from_iter(placeholders.chain(["={payload}".to_owned()])) })
 }
 
-async fn idle_socket(url: &str) -> Option<TcpStream> {
+/// Connects from 127.0.0.`host`, and sends only these bytes.
+async fn slow_socket(url: &str, host: u8, bytes: &[u8]) -> Option<TcpStream> {
     let socket = TcpSocket::new_v4().ok()?;
-    socket.bind((HOSTILE_ADDRESS, 0).into()).ok()?;
-    socket.connect(url.strip_prefix("http://")?.parse().ok()?).await.ok()
+    socket.bind(([127, 0, 0, host], 0).into()).ok()?;
+    let mut stream = socket.connect(url.strip_prefix("http://")?.parse().ok()?).await.ok()?;
+    stream.write_all(bytes).await.ok().map(|()| stream)
 }
 
 fn status(answer: Result<ApiResponse, NoResponse>) -> u16 {

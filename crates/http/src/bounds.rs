@@ -40,13 +40,24 @@ pub const OVERFLOW_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an HTTP/2 connection to a gate stays open. Each of its requests is rejected.
 pub const REFUSED_HTTP2_TIMEOUT: Duration = Duration::from_secs(30);
+/// The concurrent streams of such a connection. Each keeps its response until the client reads it.
+pub const REFUSED_HTTP2_STREAMS_MAX: u32 = 16;
 
 /// The timeout for a TLS handshake, which normally takes two round trips and a few milliseconds. A slower client only
 /// wastes a connection.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// hyper's own limit on the size of a request head, above the configurable one. Only a request beyond hyper's limits is
-/// rejected without a problem body.
+/// The most that a client may send in a TLS handshake. A hello with a post-quantum key has about 2 KiB.
+pub const TLS_HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
+/// The most bytes of one read from a client. After a read of 16 KiB, hyper would double the connection's buffer, and keep
+/// that while the connection is idle.
+pub const READ_BYTES_MAX: usize = 16 * 1024 - 1;
+/// A client counts as slow once its request has been arriving, or its response has been unread, for this long.
+pub const SLOW_CLIENT_AFTER: Duration = Duration::from_secs(1);
+/// What an unfinished body counts for its handler's state, and the step in which heads are counted.
+pub const UNFINISHED_BYTES_STEP: usize = 4 * 1024;
+
+/// hyper's own limit on the size of a request head, above the configurable one.
 pub const HEAD_BYTES_HARD_MAX: usize = 128 * 1024;
 /// hyper's limit on the number of headers, as a multiple of `http.max_headers`. Memory for that many is allocated for
 /// every request.
@@ -56,8 +67,8 @@ pub const HEADERS_HARD_FACTOR: usize = 4;
 /// more.
 pub const STREAMS_MAX: u32 = 1_024;
 
-/// Request and response bodies up to this size don't count against `http.max_buffered_bytes`. A body that arrives
-/// together with its head is in memory anyway, and the connection limit bounds their total.
+/// Request and response bodies up to this size don't count against the budget of large bodies. While such a request is
+/// unfinished, it counts against its port's budget.
 pub const BODY_BYTES_UNCOUNTED: usize = 64 * 1024;
 
 /// The maximum number of invalid fields that one error response lists.

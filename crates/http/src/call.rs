@@ -361,7 +361,7 @@ async fn read_without_timeout(
     mut fits: impl FnMut(usize) -> bool,
 ) -> Result<BudgetedBody, Problem> {
     let mut first = Bytes::new();
-    let mut rest = BytesMut::new();
+    let mut rest = Vec::new();
     let mut budget_permit = None;
     let expected = body.size_hint().lower();
     if expected > max as u64 {
@@ -382,17 +382,16 @@ async fn read_without_timeout(
         if first.is_empty() && rest.is_empty() {
             first = data;
         } else {
-            if rest.is_empty() {
-                // Reserve the whole size at once, because growing the buffer would take twice the memory that is
-                // counted.
-                rest.reserve(expected as usize);
-                rest.extend_from_slice(&first);
-                first = Bytes::new();
+            // The announced length only caps the growth, because the rest may never come.
+            if bytes > rest.capacity() {
+                let cap = if expected == 0 { max } else { expected as usize };
+                rest.reserve_exact((2 * bytes).min(cap).max(bytes) - rest.len());
             }
+            rest.extend_from_slice(&std::mem::take(&mut first));
             rest.extend_from_slice(&data);
         }
     }
-    let bytes = if rest.is_empty() { first } else { rest.freeze() };
+    let bytes = if rest.is_empty() { first } else { rest.into() };
     Ok(BudgetedBody { bytes, budget_permit })
 }
 

@@ -5,11 +5,7 @@ use std::{
     future::poll_fn,
     net::{IpAddr, SocketAddr},
     pin::{Pin, pin},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll},
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,7 +19,7 @@ use futures::{FutureExt, future::BoxFuture};
 use http_body_util::BodyExt;
 use hyper::{
     Request,
-    body::{Frame, Incoming, SizeHint},
+    body::Incoming,
     server::conn::{http1, http2},
     service::service_fn,
     upgrade::OnUpgrade,
@@ -42,11 +38,14 @@ use tracing::debug;
 use crate::{
     bounds::{
         HEAD_BYTES_HARD_MAX, LINGER_BYTES_MAX, LINGER_IDLE_TIMEOUT, LINGER_TIMEOUT, OVERFLOW_CONNECTION_TIMEOUT,
-        REFUSED_HTTP2_TIMEOUT, STREAMS_MAX, TLS_HANDSHAKE_TIMEOUT,
+        REFUSED_HTTP2_STREAMS_MAX, REFUSED_HTTP2_TIMEOUT, STREAMS_MAX, TLS_HANDSHAKE_BYTES_MAX, TLS_HANDSHAKE_TIMEOUT,
     },
+    connection_activity::{ConnectionActivity, RequestInProgress},
     connection_slots::{ConnectionLimitError, ConnectionSlot},
+    metered_stream::{MeteredStream, Metering},
     metrics::Metrics,
     problem::Problem,
+    request_body::RequestBody,
     write_timeout::WriteTimeoutStream,
 };
 
@@ -86,83 +85,90 @@ pub struct ConnectionServer<F> {
     pub idle_timeout: Duration,
     /// The maximum number of headers that are parsed in a request.
     pub headers_max: usize,
+    pub head_bytes_max: usize,
     pub protocol: Protocol,
     pub stop: CancellationToken,
 }
 
-/// A connection's slot in the listener, or the reason why it has none, and its idle tracking.
-struct ConnectionAdmission {
-    slot: Result<ConnectionSlot, ConnectionLimitError>,
-    /// A reference count for idle detection. A request, its response and a blocked write each hold a clone.
-    in_use: Arc<()>,
+/// A connection, and the reason why it has no slot if it is an overflow connection.
+struct Connection {
+    client: SocketAddr,
+    activity: Arc<ConnectionActivity>,
+    refusal: Option<ConnectionLimitError>,
 }
 
 impl<F: RequestHandler> ConnectionServer<F> {
-    /// Serves requests until the client or `stop` ends the connection, or another connection takes over its slot.
+    /// Serves requests until the client or `stop` ends the connection, or it is evicted.
     pub async fn serve(self, stream: TcpStream, client: SocketAddr, slot: ConnectionSlot) {
-        self.handshake_and_serve(stream, client, Ok(slot)).await;
+        let connection = Connection { client, activity: slot.0.clone(), refusal: None };
+        let serving = pin!(self.handshake_and_serve(stream, &connection));
+        if slot.0.run_until_evicted(serving).await.is_none() {
+            debug!(%client, "a waiting connection has made room");
+        }
     }
 
     /// Serves one request on a connection beyond the limit. A health check gets its response, and any other request is
     /// rejected.
     pub async fn serve_overflow(self, stream: TcpStream, client: SocketAddr, full: ConnectionLimitError) {
-        if timeout(OVERFLOW_CONNECTION_TIMEOUT, self.handshake_and_serve(stream, client, Err(full))).await.is_err() {
+        let connection = Connection { client, activity: ConnectionActivity::new(None), refusal: Some(full) };
+        if timeout(OVERFLOW_CONNECTION_TIMEOUT, self.handshake_and_serve(stream, &connection)).await.is_err() {
             debug!(%client, "a spare connection took too long");
         }
     }
 
-    async fn handshake_and_serve(
-        &self,
-        stream: TcpStream,
-        client: SocketAddr,
-        slot: Result<ConnectionSlot, ConnectionLimitError>,
-    ) {
+    async fn handshake_and_serve(&self, stream: TcpStream, connection: &Connection) {
+        let Connection { client, activity, .. } = connection;
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%client, %error, "cannot set TCP_NODELAY");
         }
-        let admission = ConnectionAdmission { slot, in_use: Arc::default() };
-        let stream = WriteTimeoutStream::new(stream, self.idle_timeout, &admission.in_use);
-        let Some(tls) = &self.tls else { return self.serve_protocol(stream, client, &admission).await };
+        let stream = WriteTimeoutStream::new(stream, self.idle_timeout, activity.clone());
+        let Some(tls) = &self.tls else { return self.serve_protocol(stream, connection).await };
+        let stream = MeteredStream::new(stream, activity, Metering::UpTo(TLS_HANDSHAKE_BYTES_MAX));
         match timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => self.serve_protocol(stream, client, &admission).await,
+            Ok(Ok(mut stream)) => {
+                stream.get_mut().0.metering = Metering::Off;
+                activity.end_head();
+                self.serve_protocol(stream, connection).await;
+            }
             Ok(Err(error)) => debug!(%client, %error, "the TLS handshake failed"),
             Err(_) => debug!(%client, "the TLS handshake took too long"),
         }
     }
 
-    async fn serve_protocol<S>(&self, stream: S, client: SocketAddr, admission: &ConnectionAdmission)
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        match (self.protocol, &admission.slot) {
-            (Protocol::Http1 | Protocol::Http1RefusingHttp2, _) => self.serve_http1(stream, client, admission).await,
-            (Protocol::Http2, Ok(_)) => self.serve_http2(stream, client).await,
+    async fn serve_protocol(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: &Connection) {
+        match (self.protocol, connection.refusal) {
+            (Protocol::Http1 | Protocol::Http1RefusingHttp2, _) => self.serve_http1(stream, connection).await,
+            (Protocol::Http2, None) => self.serve_http2(stream, connection, STREAMS_MAX).await,
             // Just close the connection. That is enough of a signal, because HTTP/2 clients send many requests over few
             // connections.
-            (Protocol::Http2, Err(_)) => {}
+            (Protocol::Http2, Some(_)) => {}
         }
     }
 
     /// Serves the concurrent requests of an HTTP/2 connection.
-    async fn serve_http2<S>(&self, stream: S, client: SocketAddr)
+    async fn serve_http2<S>(&self, stream: S, connection: &Connection, streams_max: u32)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let handler = self.handler.clone();
+        let (handler, client, activity) = (self.handler.clone(), connection.client, connection.activity.clone());
         let answer = service_fn(move |request: Request<Incoming>| {
-            let handler = handler.clone();
-            let request = request.map(|body| RequestBody::new(body, Arc::default(), None));
-            async move { Ok::<_, Infallible>(handler.respond(client.ip(), request).await) }
+            let (handler, in_progress) = (handler.clone(), activity.begin_request());
+            let request = request.map(|body| RequestBody::new(body, &activity));
+            async move {
+                let response = handler.respond(client.ip(), request).await;
+                Ok::<_, Infallible>(response.map(|body| keep_in_progress(body, in_progress)))
+            }
         });
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS_MAX)
+            .max_concurrent_streams(streams_max)
             // Keep these limits high, because Envoy fails open on an error. It forwards its client's trace headers, and
             // cancels a call whose client has disconnected.
             .max_header_list_size(HEAD_BYTES_HARD_MAX as u32)
-            .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+            .max_pending_accept_reset_streams(streams_max as usize)
             .keep_alive_interval(self.idle_timeout)
             .keep_alive_timeout(self.idle_timeout);
+        let stream = MeteredStream::new(stream, &connection.activity, Metering::Http2);
         let mut serving = pin!(http.serve_connection(TokioIo::new(stream), answer));
         let ended = tokio::select! {
             ended = serving.as_mut() => ended,
@@ -176,71 +182,58 @@ impl<F: RequestHandler> ConnectionServer<F> {
         }
     }
 
-    async fn serve_http1<S>(
-        &self,
-        mut stream: S,
-        client: SocketAddr,
-        ConnectionAdmission { slot, in_use }: &ConnectionAdmission,
-    ) where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        let unread = Arc::new(AtomicBool::new(false));
+    async fn serve_http1(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, connection: &Connection) {
+        let Connection { client, activity, refusal } = connection;
         let upgraded = &Mutex::new(None);
-        // A new connection is not idle, because its first request may be on the way.
-        let has_sent_request = AtomicBool::new(false);
         let answer = |request: Request<Incoming>| {
-            has_sent_request.store(true, Ordering::Relaxed);
-            let in_use = in_use.clone();
-            let request = request.map(|body| RequestBody::new(body, unread.clone(), Some(in_use.clone())));
-            let responding = match slot {
-                Ok(_) => self.handler.respond(client.ip(), request),
-                Err(full) => self.handler.respond_over_limit(Problem::from(*full), client.ip(), request),
+            let in_progress = activity.begin_request();
+            let request = request.map(|body| RequestBody::new(body, activity));
+            let responding = match refusal {
+                None => self.handler.respond(client.ip(), request),
+                Some(full) => self.handler.respond_over_limit(Problem::from(*full), client.ip(), request),
             };
             responding.map(move |mut response| {
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     let other_side = hyper::upgrade::on(&mut response);
                     // Keep the handler's response extensions alive for as long as the tunnel is open.
                     let kept = response.extensions().clone();
-                    *upgraded.lock() = Some((other_side, kept));
+                    *upgraded.lock() = Some((other_side, (kept, activity.begin_request())));
                 }
-                Ok::<_, Infallible>(response.map(|body| attach_in_use_guard(body, in_use)))
+                Ok::<_, Infallible>(response.map(|body| keep_in_progress(body, in_progress)))
             })
         };
+        let mut metered = MeteredStream::new(&mut stream, activity, Metering::UpTo(self.head_bytes_max));
         let mut serving =
-            self.http1_builder(slot.is_ok()).serve_connection(TokioIo::new(&mut stream), service_fn(answer));
+            self.http1_builder(refusal.is_none()).serve_connection(TokioIo::new(&mut metered), service_fn(answer));
         // Polling a cancellation token takes its lock, so each connection gets its own child token.
         let mut stopping = pin!(self.stop.child_token().cancelled_owned().fuse());
         let ended = poll_fn(|context| {
-            if slot.as_ref().is_ok_and(|slot| !slot.try_mark_busy()) {
-                return Poll::Ready(None);
-            }
             if stopping.as_mut().poll(context).is_ready() {
                 Pin::new(&mut serving).graceful_shutdown();
             }
-            let polled = serving.poll_without_shutdown(context);
-            let is_idle =
-                polled.is_pending() && has_sent_request.load(Ordering::Relaxed) && Arc::strong_count(in_use) == 1;
-            if is_idle && let Ok(slot) = slot {
-                slot.mark_idle(context.waker());
-            }
-            polled.map(Some)
+            serving.poll_without_shutdown(context)
         });
-        let Some(ended) = ended.await else { return debug!(%client, "an idle connection has made room") };
+        let ended = ended.await;
         let upgraded = upgraded.lock().take();
         let read_already = serving.into_parts().read_buf;
+        let is_head_too_large = metered.has_passed_limit;
+        activity.end_head();
         if self.protocol == Protocol::Http1RefusingHttp2
-            && slot.is_ok()
+            && refusal.is_none()
             && ended.as_ref().is_err_and(hyper::Error::is_parse_version_h2)
         {
             let (reading, writing) = split(stream);
             let from_the_start = join(read_already.as_ref().chain(reading), writing);
+            let refusing = Box::pin(self.serve_http2(from_the_start, connection, REFUSED_HTTP2_STREAMS_MAX));
             // Ignore the timeout: the connection is closed either way.
-            let _ = timeout(REFUSED_HTTP2_TIMEOUT, Box::pin(self.serve_http2(from_the_start, client))).await;
+            let _ = timeout(REFUSED_HTTP2_TIMEOUT, refusing).await;
             return;
         }
         // A client that disconnects early, or doesn't speak HTTP, is not an error of this node, so log it only at debug
         // level.
-        if let Err(error) = &ended {
+        if is_head_too_large {
+            let _ = stream.write_all(&head_too_large_response(self.head_bytes_max)).await;
+        } else if let Err(error) = &ended {
             debug!(%client, %error, "the connection ended early");
         } else if let Some((other_side, _kept)) = upgraded {
             tokio::select! {
@@ -249,7 +242,7 @@ impl<F: RequestHandler> ConnectionServer<F> {
             }
         }
         let _ = stream.shutdown().await;
-        if unread.load(Ordering::Relaxed) || ended.is_err_and(|error| error.is_parse()) {
+        if is_head_too_large || activity.has_unread_body() || ended.is_err_and(|error| error.is_parse()) {
             lingering_close(stream).await;
         }
     }
@@ -265,10 +258,22 @@ impl<F: RequestHandler> ConnectionServer<F> {
     }
 }
 
-/// Wraps a body so that it holds `in_use` until it is dropped.
-fn attach_in_use_guard(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
+/// Returns the bytes of a 431 that names the limit. hyper's own has no body.
+fn head_too_large_response(bytes_max: usize) -> Vec<u8> {
+    let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+    let problem = Problem::invalid(format!("the request line and the headers may have at most {bytes_max} bytes"));
+    let body = serde_json::to_string(&problem.with_status(status).common_members()).expect("a problem is JSON");
+    let head = format!("content-type: application/problem+json\r\ncontent-length: {}\r\nconnection: close", body.len());
+    format!("HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}").into()
+}
+
+/// Wraps a response's body, so that its request is in progress until the body is dropped.
+fn keep_in_progress(
+    body: Body,
+    request: RequestInProgress,
+) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
     body.map_err(move |error| {
-        let _held = &in_use;
+        let _held = &request;
         error
     })
 }
@@ -299,47 +304,4 @@ async fn lingering_close(mut stream: impl AsyncRead + Unpin) {
     };
     // Ignore the timeout: the connection is closed either way.
     let _ = timeout(LINGER_TIMEOUT, reading).await;
-}
-
-/// A request body that records whether it was dropped before it was fully read.
-pub struct RequestBody {
-    body: Incoming,
-    ended: bool,
-    unread: Arc<AtomicBool>,
-    _in_use: Option<Arc<()>>,
-}
-
-impl RequestBody {
-    fn new(body: Incoming, unread: Arc<AtomicBool>, in_use: Option<Arc<()>>) -> RequestBody {
-        // hyper must have read the rest of any earlier request, or it could not have read this one.
-        unread.store(false, Ordering::Relaxed);
-        RequestBody { body, ended: false, unread, _in_use: in_use }
-    }
-}
-
-impl HttpBody for RequestBody {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(cx);
-        self.ended |= matches!(frame, Poll::Ready(None));
-        frame
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-impl Drop for RequestBody {
-    fn drop(&mut self) {
-        if !self.ended && !self.body.is_end_stream() {
-            self.unread.store(true, Ordering::Relaxed);
-        }
-    }
 }

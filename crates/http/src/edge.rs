@@ -32,13 +32,14 @@ use crate::{
     bounds::{DEADLINE_MS_MAX, TARGET_BYTES_MAX},
     call::RequestContext,
     client,
-    connection::{RequestBody, RequestHandler},
+    connection::RequestHandler,
     cors, large_responses,
     large_responses::LargeResponseBudget,
     listener::Listener,
     metrics::Metrics,
     openapi,
     problem::Problem,
+    request_body::RequestBody,
     request_id,
     request_id::{REQUEST_ID, TRACEPARENT},
     routes::Route,
@@ -81,14 +82,15 @@ impl HttpService {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<axum::BoxError>,
     {
-        self.respond_or_reject(None, peer, request)
+        self.respond_or_reject(Ok(0), peer, request)
     }
 
-    /// Handles a request, or rejects it with `refusal` unless it is a health check. Routing happens before the future
-    /// is created, which keeps this per-request allocation small.
+    /// Handles a request. `stalled` is the number of requests that wait for their bodies, which don't count as in flight,
+    /// or else the refusal of all but health checks. Routing happens before the future is created, which keeps this
+    /// per-request allocation small.
     fn respond_or_reject<B>(
         &self,
-        refusal: Option<Problem>,
+        stalled: Result<u32, Problem>,
         peer: IpAddr,
         request: Request<B>,
     ) -> impl Future<Output = Response>
@@ -123,7 +125,7 @@ impl HttpService {
         let origin = is_webhooks.then(|| cors::listed_origin(&self.frontend, request.headers())).flatten();
         let (slot, routed) = match origin.as_ref().and_then(|_| cors::intercept(&self.frontend, &request)) {
             Some(response) => (None, ready(response).boxed()),
-            None => match span.in_scope(|| self.admit_and_route(refusal, shortcut, request, &context)) {
+            None => match span.in_scope(|| self.admit_and_route(stalled, shortcut, request, &context)) {
                 Ok((slot, routed)) => (Some(slot), routed),
                 Err(problem) => (None, ready(problem.into_response()).boxed()),
             },
@@ -159,7 +161,7 @@ impl HttpService {
 
     fn admit_and_route<'e, B>(
         &'e self,
-        refusal: Option<Problem>,
+        stalled: Result<u32, Problem>,
         shortcut: Option<&'e Route>,
         request: Request<B>,
         context: &Arc<RequestContext>,
@@ -170,10 +172,7 @@ impl HttpService {
     {
         self.validate_request_head(&request)?;
         let is_health = is_health_or_metrics(&request);
-        if let Some(refusal) = refusal.filter(|_| !is_health) {
-            return Err(refusal);
-        }
-        let max = if is_health { u32::MAX } else { self.frontend.settings.max_in_flight };
+        let max = if is_health { u32::MAX } else { self.frontend.settings.max_in_flight + stalled? };
         let Some(slot) = InFlightSlot::try_acquire(&self.in_flight, max) else {
             self.frontend.metrics.refused_in_flight.inc();
             return Err(Problem::unavailable("not applied: too many requests are in flight on this node"));
@@ -255,7 +254,7 @@ impl HttpService {
 
 impl RequestHandler for HttpService {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
-        Box::pin(self.respond(peer, request))
+        Box::pin(self.respond_or_reject(Ok(request.body().stalled_on_port()), peer, request))
     }
 
     fn respond_over_limit(
@@ -264,7 +263,7 @@ impl RequestHandler for HttpService {
         peer: IpAddr,
         request: Request<RequestBody>,
     ) -> BoxFuture<'_, Response> {
-        Box::pin(self.respond_or_reject(Some(refusal), peer, request))
+        Box::pin(self.respond_or_reject(Err(refusal), peer, request))
     }
 
     fn metrics(&self) -> &Metrics {

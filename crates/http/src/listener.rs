@@ -44,6 +44,7 @@ pub struct Listener {
     slots: ConnectionLimiter,
     idle_timeout: Duration,
     headers_max: usize,
+    head_bytes_max: usize,
     protocol: Protocol,
 }
 
@@ -84,9 +85,14 @@ impl Listener {
             socket,
             pairs,
             overflow_max: max_overflow_connections(settings.max_connections) as usize,
-            slots: ConnectionLimiter::new(settings.max_connections, settings.trusted_proxies().to_vec()),
+            slots: ConnectionLimiter::new(
+                settings.max_connections,
+                settings.max_buffered_bytes as usize,
+                settings.trusted_proxies().to_vec(),
+            ),
             idle_timeout: Duration::from_millis(u64::from(settings.idle_timeout_ms)),
             headers_max: settings.max_headers as usize * HEADERS_HARD_FACTOR,
+            head_bytes_max: settings.max_header_bytes as usize,
             protocol,
         })
     }
@@ -103,12 +109,13 @@ impl Listener {
     /// Serves connections until `stop` is cancelled. Then it finishes the requests in flight, for at most
     /// [`SHUTDOWN_TIMEOUT`].
     pub async fn serve(self, handler: impl RequestHandler, stop: CancellationToken) {
-        let Listener { socket, pairs, overflow_max, slots, idle_timeout, headers_max, protocol } = self;
+        let Listener { socket, pairs, overflow_max, slots, idle_timeout, headers_max, head_bytes_max, protocol } = self;
         let tls = tls::acceptor(&pairs, protocol);
         let tasks = TaskTracker::new();
         let mut overflow = OverflowConnections::default();
         let refused_connections = handler.metrics().refused_connections.clone();
-        let connections = ConnectionServer { handler, tls, idle_timeout, headers_max, protocol, stop: stop.clone() };
+        let connections =
+            ConnectionServer { handler, tls, idle_timeout, headers_max, head_bytes_max, protocol, stop: stop.clone() };
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => break,
@@ -122,7 +129,7 @@ impl Listener {
                     continue;
                 }
             };
-            match slots.try_acquire(client.ip()) {
+            match slots.try_acquire(client.ip(), Instant::now().into_std()) {
                 Ok(slot) => drop(tasks.spawn(connections.clone().serve(stream, client, slot))),
                 Err(full) => {
                     refused_connections.inc();

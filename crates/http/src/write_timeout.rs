@@ -4,7 +4,7 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Weak},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -14,6 +14,8 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
+use crate::connection_activity::ConnectionActivity;
+
 /// Vectored writes up to this size are copied into one buffer, because `send` costs the kernel less than `writev`.
 const COALESCE_BYTES_MAX: usize = 1 << 10;
 
@@ -21,34 +23,26 @@ pub struct WriteTimeoutStream<S> {
     stream: S,
     wait_max: Duration,
     /// The timer that runs while a write is blocked. A write that completes at once needs none.
-    stalled: Option<BlockedWrite>,
-    in_use: Weak<()>,
-}
-
-struct BlockedWrite {
-    timer: Pin<Box<Sleep>>,
-    _in_use: Option<Arc<()>>,
+    stalled: Option<Pin<Box<Sleep>>>,
+    connection: Arc<ConnectionActivity>,
 }
 
 impl<S> WriteTimeoutStream<S> {
-    /// Wraps `stream`. Writes fail once it has accepted nothing for `wait_max`. A blocked write holds a clone of
-    /// `in_use`.
-    pub fn new(stream: S, wait_max: Duration, in_use: &Arc<()>) -> WriteTimeoutStream<S> {
-        WriteTimeoutStream { stream, wait_max, stalled: None, in_use: Arc::downgrade(in_use) }
+    /// Wraps `stream`. Writes fail once it has accepted nothing for `wait_max`.
+    pub fn new(stream: S, wait_max: Duration, connection: Arc<ConnectionActivity>) -> WriteTimeoutStream<S> {
+        WriteTimeoutStream { stream, wait_max, stalled: None, connection }
     }
 
     fn poll_with_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if written.is_pending() != self.stalled.is_some() {
+            self.connection.set_write_blocked(written.is_pending());
+        }
         if written.is_ready() {
             self.stalled = None;
             return written;
         }
-        let stall = || BlockedWrite { timer: Box::pin(sleep(self.wait_max)), _in_use: self.in_use.upgrade() };
-        self.stalled
-            .get_or_insert_with(stall)
-            .timer
-            .as_mut()
-            .poll(cx)
-            .map(|()| Err(io::Error::from(io::ErrorKind::TimedOut)))
+        let timer = self.stalled.get_or_insert_with(|| Box::pin(sleep(self.wait_max)));
+        timer.as_mut().poll(cx).map(|()| Err(io::Error::from(io::ErrorKind::TimedOut)))
     }
 }
 

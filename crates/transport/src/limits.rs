@@ -16,8 +16,8 @@ pub const REFUSAL_TEXT_BYTES_MAX: usize = 1 << 10;
 /// The shortest shared secret: 128 bits, so that it can't be brute-forced from a recorded handshake.
 pub const SECRET_BYTES_MIN: usize = 16;
 
-/// How many connections may be open whose peer has not authenticated yet. Further ones are closed at once. A cluster of
-/// five needs 16.
+/// How many connections may be open whose peer has not authenticated yet. A further one replaces the oldest of the
+/// address that has most. A cluster of five needs 16.
 pub const UNAUTHENTICATED_MAX: usize = 64;
 
 /// How many calls may be queued for the socket of one connection.

@@ -3,7 +3,7 @@
 //! Everything that a peer can make this node keep in memory is limited: unauthenticated connections, established ones,
 //! requests and their bytes, and responses that the peer doesn't read.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use onceward_core::cluster::ShardId;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::address;
@@ -31,7 +31,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts peer connections for as long as this future is polled.
 pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
-    let unauthenticated = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
+    // The connections whose peers have not authenticated yet, oldest first. Dropping a sender closes its connection.
+    let mut unauthenticated = Vec::<(IpAddr, oneshot::Sender<()>)>::new();
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -41,13 +42,17 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
                 continue;
             }
         };
-        match unauthenticated.clone().try_acquire_owned() {
-            Ok(permit) => drop(shared.tasks.spawn(handle_connection(shared.clone(), stream, address, permit))),
-            Err(_) if shared.log_limiter.should_log(LogSubject::Caller(address.ip())) => {
-                tracing::warn!(peer = %address, "connection closed: too many whose peer has not proved who it is");
+        unauthenticated.retain(|(_, connection)| !connection.is_closed());
+        if unauthenticated.len() >= UNAUTHENTICATED_MAX {
+            let count = |at: &usize| unauthenticated.iter().filter(|it| it.0 == unauthenticated[*at].0).count();
+            let (peer, _) = unauthenticated.remove((0..unauthenticated.len()).rev().max_by_key(count).unwrap_or(0));
+            if shared.log_limiter.should_log(LogSubject::Caller(peer)) {
+                tracing::warn!(%peer, "connection closed: too many whose peer has not proved who it is");
             }
-            Err(_) => {}
         }
+        let (connection, evicted) = oneshot::channel();
+        unauthenticated.push((address.ip(), connection));
+        shared.tasks.spawn(handle_connection(shared.clone(), stream, address, evicted));
     }
 }
 
@@ -55,14 +60,14 @@ async fn handle_connection(
     shared: Arc<LinkContext>,
     stream: TcpStream,
     address: SocketAddr,
-    permit: OwnedSemaphorePermit,
+    evicted: oneshot::Receiver<()>,
 ) {
     let own = shared.authorizer.hello();
     let authenticated = tokio::select! {
         authenticated = timeout(shared.timing.handshake, authenticate(&shared, stream)) => authenticated,
         () = shared.stopped.cancelled() => return,
+        _ = evicted => return,
     };
-    drop(permit);
     match authenticated.unwrap_or(Err(HandshakeError::TimedOut)) {
         Ok((hello, class, (read, write))) => {
             let reader = FrameReader::new(read, class, shared.timing.dead_after);

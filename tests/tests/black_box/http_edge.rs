@@ -189,8 +189,9 @@ async fn too_many_idle_connections_from_one_address_block_neither_others_nor_hea
     for path in ["/livez", "/readyz", "/metrics"] {
         as_client(&api, "none", 2).get(path).await.expect_status(200);
     }
-    as_client(&api, "none", 2).get("/v1/policies").await.expect_status(503);
     as_client(&api, "none", 3).get("/v1/policies").await.expect_status(200);
+    let is_served = async || as_client(&api, "none", 2).get("/v1/policies").await.status == 200;
+    crate::until("its own silent connections make room", WAIT_MAX, is_served).await;
 }
 
 #[test]

@@ -31,11 +31,11 @@ async fn hostile_account_cannot_degrade_limits_keys_or_webhooks_of_another_accou
         );
         let acted = did.keys().any(|status| match worst {
             Attack::DeniedChecks => *status == 429,
-            Attack::EmptyFilters => *status == 200,
+            Attack::EmptyFilters | Attack::HangingReceivers => *status == 200,
             Attack::HugeBodies => (400..500).contains(status),
             Attack::SlowEndpoints | Attack::CostlyEndpoints => *status == 202,
             Attack::WrongTokens => *status == 401,
-            Attack::IdleSockets => *status == 0,
+            Attack::IdleSockets | Attack::SlowCallers => *status == 0,
         });
         if !acted {
             harmed.push(format!("{}: it did nothing: {did:?}", worst.name()));

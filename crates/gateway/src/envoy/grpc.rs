@@ -85,14 +85,14 @@ impl EnvoyService {
         // The host is not checked: Envoy makes up the host name, and no web page can speak gRPC.
         let caller = self.services.frontend.authenticator.identify(request.headers(), peer).map_err(status_of)?;
         caller.check_permission(Permission::Limits).map_err(status_of)?;
-        let slot = self.in_flight.try_acquire();
-        if slot.is_err() {
-            self.services.frontend.metrics.refused_in_flight.inc();
-        }
         let (mut head, body) = request.into_parts();
         let mut permits = Vec::new();
         let read = timeout(BODY_READ_TIMEOUT, self.read_body(body, &mut permits)).await;
         let read = read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??;
+        let slot = self.in_flight.try_acquire();
+        if slot.is_err() {
+            self.services.frontend.metrics.refused_in_flight.inc();
+        }
         head.extensions.insert(CallInfo { caller, at, is_overloaded: slot.is_err(), is_too_large: read.is_none() });
         let body = Body::from(read.unwrap_or_else(|| EMPTY_MESSAGE.to_vec()));
         Ok(call_grpc_service(self.limits.clone(), Request::from_parts(head, body)).await)

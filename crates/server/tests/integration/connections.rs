@@ -50,6 +50,21 @@ impl Server {
         socket.connect(self.address).await.unwrap()
     }
 
+    /// Opens a connection from 127.0.0.`host` with a request that the node works on for a long time.
+    async fn occupy_from(&self, host: u8) -> TcpStream {
+        self.api.fake.set(|script| script.waits = true);
+        let mut stream = self.connect_from(host).await;
+        self.api.fake.calls();
+        stream.write_all(begin(30_000, "").as_bytes()).await.unwrap();
+        let begun = async {
+            while self.api.fake.calls().is_empty() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(WAIT_MAX, begun).await.expect("the request has begun");
+        stream
+    }
+
     /// Sends bytes on a new connection, and reads until the server closes it.
     async fn exchange(&self, bytes: &[u8]) -> String {
         exchange(self.connect().await, bytes).await
@@ -147,7 +162,7 @@ async fn malformed_http_gets_a_4xx_and_the_server_keeps_working() {
 #[tokio::test]
 async fn connection_over_the_limit_gets_503_until_another_one_closes() {
     let server = serve(|settings| settings.http.max_connections = 1).await;
-    let first = server.connect().await;
+    let first = server.occupy_from(1).await;
     let refused = server.exchange(check("").as_bytes()).await;
     assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
     let (head, body) = refused.split_once("\r\n\r\n").unwrap();
@@ -240,8 +255,11 @@ async fn one_address_gets_half_of_the_connections_and_health_checks_still_pass()
     let server = serve(|settings| settings.http.max_connections = 8).await;
     let check = check("connection: close\r\n");
     let from = async |host: u8, request: &str| exchange(server.connect_from(host).await, request.as_bytes()).await;
-    // Open more than the overflow connections can hold, too.
     let mut idle = Vec::new();
+    for _ in 0..4 {
+        idle.push(server.occupy_from(1).await);
+    }
+    // Open more than the overflow connections can hold, too.
     for _ in 0..400 {
         idle.push(server.connect_from(1).await);
     }
@@ -249,7 +267,7 @@ async fn one_address_gets_half_of_the_connections_and_health_checks_still_pass()
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("has 4 connections open"), "{refused}");
     assert!(from(2, &check).await.starts_with("HTTP/1.1 200"));
     for _ in 0..4 {
-        idle.push(server.connect_from(2).await);
+        idle.push(server.occupy_from(2).await);
     }
     let refused = from(3, &check).await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("connections to this node"), "{refused}");

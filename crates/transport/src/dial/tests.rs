@@ -248,6 +248,21 @@ async fn silent_unauthenticated_connections_are_limited_and_timed_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn peer_connects_while_silent_connections_hold_all_places() {
+    let one = node(1, &[], LinkTiming { handshake: 10 * WAIT_MAX, ..LinkTiming::default() }).await;
+    let address = one.local_addr().to_string();
+    let mut silent = Vec::new();
+    for _ in 0..UNAUTHENTICATED_MAX {
+        silent.push(TcpStream::connect(&address).await.unwrap());
+    }
+    let two = node(2, &[(1, address)], LinkTiming::default()).await;
+    eventually("connected", || two.is_connected(NodeId(1))).await;
+    let _ = timeout(WAIT_MAX, silent[0].read_to_end(&mut Vec::new())).await.expect("the oldest has made room");
+    one.stop().await;
+    two.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stop_fails_sent_calls_as_lost_and_new_calls_as_not_sent() {
     let (address, mut peer) = fake_peer().await;
     let links = node(1, &[(2, address)], LinkTiming::default()).await;

@@ -24,6 +24,7 @@ mod readings;
 mod reports;
 mod routes;
 mod site;
+mod slow_callers;
 mod streams;
 mod timeouts;
 mod tokens;

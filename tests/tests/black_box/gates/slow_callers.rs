@@ -1,0 +1,143 @@
+//! Callers that never finish their requests shut out nobody, and fit into the memory of the sizing guide.
+
+use std::net::SocketAddr;
+
+use onceward_tests::{ports::free_port, process_stats::peak_resident_bytes};
+use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpSocket, TcpStream},
+    time::timeout,
+};
+
+use super::{
+    WAIT_MAX, cluster,
+    site::{ANN, GateCluster, TestGate, keyed},
+};
+use crate::certificates::{issue, test_ca};
+
+/// More than the default of `http.max_connections`.
+const CROWD: usize = 4_200;
+const MEMORY_MAX: u64 = 768 << 20;
+const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+fn address_of(url: &str) -> SocketAddr {
+    url.trim_start_matches("http://").parse().unwrap()
+}
+
+async fn send_from(host: u8, to: SocketAddr, bytes: &[u8]) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    let mut stream = socket.connect(to).await.unwrap();
+    // The node may have closed the connection already.
+    let _ = stream.write_all(bytes).await;
+    stream
+}
+
+/// Opens connections from two addresses that send these bytes and no more. Another caller calls meanwhile, and last.
+async fn crowd(count: usize, to: SocketAddr, bytes: &[u8], other_caller: impl AsyncFn()) -> Vec<TcpStream> {
+    let mut streams = Vec::new();
+    for number in 1..=count {
+        streams.push(send_from(2 + (number % 2) as u8, to, bytes).await);
+        if number % 100 == 0 {
+            other_caller().await;
+        }
+    }
+    streams
+}
+
+/// Returns a request that lacks the last `missing` of its body's `length` bytes.
+fn unfinished(host: &str, length: usize, missing: usize) -> Vec<u8> {
+    let headers = format!("host: {host}\r\n{ANN}\r\nidempotency-key: k\r\ncontent-type: application/json");
+    let body = " ".repeat(length - missing);
+    format!("POST /v1/idempotency/complete HTTP/1.1\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{body}").into()
+}
+
+async fn one_node() -> (GateCluster, TestGate, [SocketAddr; 2]) {
+    let site = GateCluster::start(cluster().nodes(1).data_shards(1)).await;
+    let gate = site.gate("shop", json!({"routes": [keyed("/**")]})).await;
+    let ports = [&site.cluster.gates()[0].url, &gate.api.url].map(|url| address_of(url));
+    (site, gate, ports)
+}
+
+async fn call_both(gate: &TestGate) {
+    gate.send("GET /", &[ANN], "").await.expect_status(200);
+    let once = [("connection", "close")];
+    gate.api.send("GET", "/v1/policies", &once, Vec::new()).await.unwrap().expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_caller_replaces_one_that_has_sent_nothing_or_half_a_head_or_body() {
+    let (_site, gate, ports) = one_node().await;
+    for (port, host) in ports.into_iter().zip([&gate.host(), "localhost"]) {
+        for bytes in [&b""[..], b"GET / HTTP/1.1\r\nhost:", &unfinished(host, 100, 50)] {
+            crowd(CROWD, port, bytes, async || call_both(&gate).await).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unfinished_bodies_share_a_budget_and_a_modest_caller_keeps_its_own() {
+    let (site, gate, ports) = one_node().await;
+    let [of_gate, of_api] = [&gate.host(), "localhost"].map(|host| unfinished(host, 65_000, 100));
+    let call = async || {
+        let mut modest = send_from(4, ports[0], &of_gate).await;
+        call_both(&gate).await;
+        modest.write_all(&[b' '; 100]).await.unwrap();
+        assert_eq!(&first_bytes(modest).await, b"HTTP/1.1 200");
+    };
+    let _held = tokio::join!(crowd(3_200, ports[0], &of_gate, &call), crowd(3_200, ports[1], &of_api, &call));
+    let peak = peak_resident_bytes(site.cluster.pids()[0]);
+    println!("the node took {} MiB", peak >> 20);
+    assert!(peak < MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+async fn first_bytes<const COUNT: usize>(mut stream: TcpStream) -> [u8; COUNT] {
+    let mut bytes = [0; COUNT];
+    timeout(WAIT_MAX, stream.read_exact(&mut bytes)).await.expect("the node responds").unwrap();
+    bytes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_head_is_refused_when_it_passes_the_limit_and_not_before() {
+    let (_site, gate, ports) = one_node().await;
+    for (port, host) in ports.into_iter().zip([&gate.host(), "localhost"]) {
+        let start = format!("GET /livez HTTP/1.1\r\nhost: {host}\r\n{ANN}\r\ncookie: ");
+        let head = |bytes: usize, end: &str| format!("{start}{}{end}", "a".repeat(bytes - start.len() - end.len()));
+        for bytes in [16_385, 120_000] {
+            let mut answer = String::new();
+            let mut stream = send_from(1, port, head(bytes, "").as_bytes()).await;
+            timeout(WAIT_MAX, stream.read_to_string(&mut answer)).await.expect("the node responds").unwrap();
+            assert!(answer.starts_with("HTTP/1.1 431") && answer.contains("16384 bytes"), "{answer}");
+        }
+        let (mut answers, last) = (String::new(), head(16_384, "\r\nconnection: close\r\n\r\n"));
+        let mut stream = send_from(1, port, (head(16_384, "\r\n\r\n").repeat(2) + &last).as_bytes()).await;
+        timeout(WAIT_MAX, stream.read_to_string(&mut answers)).await.expect("the node responds").unwrap();
+        assert_eq!(answers.matches("HTTP/1.1 200").count(), 3, "{answers}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_connects_beside_silent_callers_and_a_tls_handshake_is_bounded() {
+    let [envoy, tls] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+    let mut node = onceward_tests::cluster::Cluster::builder().nodes(1).data_shards(1).prepare();
+    issue(node.dir(), 1, &test_ca(), 2_100);
+    let pair = json!([{"cert": node.dir().join("1.cert"), "key": node.dir().join("1.key")}]);
+    node.set(1, "gates.tls", toml::Value::try_from(pair).unwrap());
+    node.set(1, "gates.listen", tls.to_string());
+    node.set(1, "envoy.listen", envoy.to_string());
+    node.set(1, "log.level", "debug");
+    node.node(1).init();
+    node.start(1);
+    node.wait_ready(1).await;
+    for bytes in [&b""[..], HTTP2_START] {
+        // The node's first frame has its settings.
+        let connect = async || assert_eq!(first_bytes::<4>(send_from(1, envoy, HTTP2_START).await).await[3], 4);
+        crowd(CROWD, envoy, bytes, connect).await;
+    }
+    // These records have most of a hello of 65 000 bytes.
+    let mut hello = [[22, 3, 1, 0x3e, 0x80].as_slice(), &[0; 16_000]].concat().repeat(4);
+    hello[5..9].copy_from_slice(&[1, 0, 0xfd, 0xe8]);
+    let _slow = send_from(1, tls, &hello).await;
+    node.node(1).wait_log(0, "the TLS handshake failed", WAIT_MAX).await;
+}
