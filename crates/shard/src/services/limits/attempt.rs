@@ -61,12 +61,18 @@ impl CommitAttempt {
     }
 
     /// Commits the reservations on all `holders`. If all of them confirm, it has the `decider` shard delete its record
-    /// of the decision, which is no longer needed.
-    pub(super) async fn commit_holds(self, router: Arc<Router>, holders: Vec<ShardId>, decider: Option<ShardId>) {
-        let ended = join_all(holders.into_iter().map(|shard| self.end_hold(&router, shard, true))).await;
+    /// of the decision, which is no longer needed. Returns the holders that still had their reservations.
+    pub(super) async fn commit_holds(
+        self,
+        router: Arc<Router>,
+        holders: Vec<ShardId>,
+        decider: Option<ShardId>,
+    ) -> Vec<ShardId> {
+        let ended = join_all(holders.iter().map(|&shard| self.end_hold(&router, shard, true))).await;
         if let Some(decider) = decider.filter(|_| ended.iter().all(Option::is_some)) {
             router.submit(decider, ForgetOutcome { attempt: self.nonce }, Instant::now() + SETTLE_TIMEOUT).await;
         }
+        holders.into_iter().zip(ended).filter(|(_, existed)| *existed == Some(true)).map(|(shard, _)| shard).collect()
     }
 }
 

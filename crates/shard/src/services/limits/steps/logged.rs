@@ -78,7 +78,14 @@ impl CheckCoordinator {
         for (part, decision) in taken {
             self.record_results(part, decision, StepOutcome::Allowed);
         }
-        self.commit(decided_by).await;
+        let unconfirmed = self.commit(decided_by).await;
+        for part in parts.iter().filter(|part| unconfirmed.contains(&part.shard)) {
+            let verdict = self.decide_for_unavailable_shard(part, true)?;
+            // Other shards may have committed their parts, so this is no denial.
+            if verdict != StepOutcome::Allowed {
+                return if self.request.mode == CheckMode::Shadow { Ok(verdict) } else { Err(overloaded_error(true)) };
+            }
+        }
         Ok(StepOutcome::Allowed)
     }
 
@@ -122,15 +129,19 @@ impl CheckCoordinator {
     }
 
     /// Commits the check's reservations, usually in the background. It waits if no shard has recorded the admission,
-    /// because the deciding shard was down. The others would later release their reservations.
-    async fn commit(&mut self, decided_by: Option<ShardId>) {
+    /// because the deciding shard was down. It then returns the shards that don't confirm their reservations, which they
+    /// may have released as overdue.
+    async fn commit(&mut self, decided_by: Option<ShardId>) -> Vec<ShardId> {
         let holders = self.shards_with_holds();
         if holders.is_empty() {
-            return;
+            return Vec::new();
         }
         let commit = tokio::spawn(self.attempt.commit_holds(self.limits.router.clone(), holders, decided_by));
-        if decided_by.is_none() {
-            drop(timeout_at(self.call_deadlines().reply_by, commit).await);
+        if decided_by.is_some() {
+            return Vec::new();
         }
+        let confirmed = timeout_at(self.call_deadlines().reply_by, commit).await.ok().and_then(Result::ok);
+        let is_confirmed = |shard| confirmed.as_ref().is_some_and(|all| all.contains(shard));
+        self.held.iter().filter(|shard| !is_confirmed(shard)).copied().collect()
     }
 }
