@@ -35,6 +35,8 @@ pub enum Capability {
     AllPathsSealed,
     /// The settings of a deleted policy can be read.
     SettingsOfDeletedPolicies,
+    /// The view of a received event names its signature's header.
+    NamesOfSignatures,
     /// A quota can be refunded for longer than its id is admitted.
     LateRefunds,
     /// A quota's rows are reviewed when the offsets of its new time zone arrive.

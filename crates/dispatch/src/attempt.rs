@@ -150,8 +150,8 @@ enum AttemptRequest {
         signature: String,
         body: Bytes,
     },
-    /// The attempt fails without a request.
-    Unsendable(AttemptFailure),
+    /// The attempt fails without a request to this URL.
+    Unsendable(String, AttemptFailure),
     ToUpstream(QualifiedInboxName, ReceivedRequest),
 }
 
@@ -203,7 +203,7 @@ impl DispatchContext {
             .map_or_else(|| Ok(payload.clone()), |event| target.options.render_body(event, payload))
         {
             Ok(body) => body,
-            Err(why) => return Ok(AttemptRequest::Unsendable(AttemptFailure::Template(why))),
+            Err(why) => return Ok(AttemptRequest::Unsendable(decrypted.url, AttemptFailure::Template(why))),
         };
         let message_id = message.to_string();
         let signature = sign(&decrypted.keys, &message_id, wall_ms / 1_000, &body);
@@ -284,8 +284,13 @@ impl DispatchContext {
         let DeliveryRows { target, delivery, event, predates_successors, format } = found;
         let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
+        let url = crate::recorded_url(match &outgoing {
+            AttemptRequest::ToEndpoint { decrypted: DecryptedEndpoint { url, .. }, .. }
+            | AttemptRequest::Unsendable(url, _) => url,
+            AttemptRequest::ToUpstream(..) => &target.url,
+        });
         let (answered, was_sent) = match outgoing {
-            AttemptRequest::Unsendable(failure) => {
+            AttemptRequest::Unsendable(_, failure) => {
                 (AttemptResponse { failure: Some(failure), ..AttemptResponse::default() }, false)
             }
             AttemptRequest::ToEndpoint { decrypted, message_id, signature, body } => {
@@ -358,7 +363,7 @@ impl DispatchContext {
             response: stored_response(
                 answered,
                 started_wall_ms,
-                crate::recorded_url(&target.url, target.password.as_ref()),
+                url,
                 refused_for.filter(|_| format.supports(Capability::WaitsOfRefusals)),
             ),
         };

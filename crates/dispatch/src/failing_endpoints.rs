@@ -4,11 +4,9 @@
 use std::collections::HashMap;
 
 use onceward_core::{
-    codec,
     rows::{ReadRows, RowsError},
     webhooks::{
         self, AppId, DeliveryOutcome, DeliveryVerdict, EndpointId, EndpointKey, QualifiedInboxName, ReceiverResponse,
-        SealedSecret,
     },
 };
 use parking_lot::Mutex;
@@ -22,13 +20,13 @@ const ENDPOINTS_MAX: usize = 500;
 /// The length to which an error message is truncated.
 const ERROR_CHARS_MAX: usize = 200;
 
-/// Returns what an attempt stores of its endpoint's URL: the origin, and as its fragment 16 bits of a hash of the rest. That
+/// Returns what an attempt stores of its endpoint's whole URL: the origin, and as its fragment 16 bits of a hash of the rest. That
 /// tells whether the URL has changed, and is too short to reveal it.
-pub fn recorded_url(url: &str, sealed: Option<&SealedSecret>) -> String {
+pub fn recorded_url(url: &str) -> String {
     if QualifiedInboxName::from_url(url).is_some() {
         return url.to_owned();
     }
-    let hash = Sha256::digest(sealed.map_or_else(|| codec::encode(url), codec::encode));
+    let hash = Sha256::digest(&url[webhooks::origin(url).len()..]);
     format!("{}#{:02x}{:02x}", webhooks::public_url(url), hash[0], hash[1])
 }
 

@@ -2,6 +2,7 @@
 //! reach the upstream a second time.
 
 use onceward_core::{
+    format::Capability,
     gates::{GateSpec, ReceiveSpec, RouteSpec},
     system::Gate,
     webhooks::{AppRef, InboxView, ListPage, MessageFilter, MessageView, PageRequest, WebhookQuery},
@@ -70,7 +71,9 @@ pub async fn of_write(
         if !found.is_empty()
             && let Some(event) = newest_event(gateway, &view, deadline).await?
         {
-            hazards.extend(found.into_iter().filter(|(spec, _)| may_accept(spec, &event)).map(|(_, hazard)| hazard));
+            hazards.extend(
+                found.into_iter().filter(|(spec, _)| may_accept(gateway, spec, &event)).map(|(_, hazard)| hazard),
+            );
         }
     }
     Ok(hazards)
@@ -111,12 +114,13 @@ fn shares_secret(gateway: &Gateway, one: &ReceiveSpec, other: &ReceiveSpec) -> b
     one.signed_by == other.signed_by && one_secrets.iter().any(|secret| other_secrets.contains(secret))
 }
 
-/// Returns false if a route takes its ids from headers that a stored event lacks, which so comes from another provider.
-fn may_accept(spec: &ReceiveSpec, event: &MessageView) -> bool {
+/// Returns false if a stored event lacks the signature header of a route, and so comes from another provider.
+fn may_accept(gateway: &Gateway, spec: &ReceiveSpec, event: &MessageView) -> bool {
     let request = event.payload.as_ref().and_then(|payload| serde_json::from_slice::<Value>(payload).ok());
     let (Some(request), Ok(scheme)) = (request, SigningScheme::resolve(&spec.signed_by)) else { return true };
-    let is_present = |name: &str| request["headers"].get(name).is_some();
-    scheme.event_id.is_empty() || scheme.event_id.iter().any(|id| id.headers().all(is_present))
+    !gateway.services.node.format().supports(Capability::NamesOfSignatures)
+        || scheme.signature_header.is_empty()
+        || scheme.signature_header.iter().any(|name| request["headers"].get(name.as_str()).is_some())
 }
 
 /// Returns the newest event of an inbox that hasn't expired. An id expires with its event.

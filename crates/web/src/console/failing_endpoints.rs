@@ -7,8 +7,8 @@ use std::{collections::HashSet, time::Duration};
 
 use futures::future::join_all;
 use onceward_core::webhooks::{
-    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointSpec,
-    EndpointView, ListPage, PageRequest, QualifiedInboxName, WebhookQuery,
+    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, ListPage,
+    PageRequest, QualifiedInboxName, WebhookQuery,
 };
 use onceward_dispatch::{FailingEndpoint, SlowedEndpoint, recorded_url};
 use onceward_http::problem::{Code, Problem};
@@ -115,10 +115,10 @@ async fn recheck_report(
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
     let mut found: EndpointView = run_query(services, query, deadline).await?;
-    // An attempt of an earlier release has the whole URL, or a chat's origin.
-    let EndpointSpec { url, password, .. } = &found.spec;
-    let has_moved = report.url != *url && report.url != recorded_url(url, password.as_ref());
     decrypt_secret_path(services, &mut found.spec);
+    // An attempt of an earlier release has the whole URL, or a chat's origin.
+    let has_moved =
+        ![recorded_url(&found.spec.url), found.spec.url.clone(), found.spec.public_url()].contains(&report.url);
     let page = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
     let last: ListPage<AttemptView> = run_query(services, query, deadline).await?;

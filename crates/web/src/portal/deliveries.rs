@@ -97,7 +97,7 @@ impl DeliveryReader<'_> {
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest_first_page(None, 1)).await?;
         let spec = &self.endpoint.spec;
-        let present = [recorded_url(&spec.url, spec.password.as_ref()), spec.public_url()];
+        let present = [recorded_url(&spec.url), spec.public_url()];
         Ok(found.items.pop().filter(|attempt| present.contains(&attempt.response.url)))
     }
 

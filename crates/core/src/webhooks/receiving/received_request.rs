@@ -72,8 +72,9 @@ impl ReceivedRequest {
     /// too.
     pub(crate) fn to_json(&self) -> Bytes {
         let mut headers = BTreeMap::<_, String>::new();
-        for (name, value) in self.headers.iter().filter(|(_, value)| !value.is_empty()) {
-            let is_confidential = CONFIDENTIAL_WORDS.iter().any(|word| name.contains(word));
+        for (name, value) in &self.headers {
+            // A signature is stored empty.
+            let is_confidential = value.is_empty() || CONFIDENTIAL_WORDS.iter().any(|word| name.contains(word));
             let value = if is_confidential { "****".into() } else { String::from_utf8_lossy(value) };
             headers.entry(name.as_str()).and_modify(|all| all.push_str(", ")).or_default().push_str(&value);
         }
@@ -100,7 +101,7 @@ fn any_body_is_shown_as_json_without_credentials() {
     ] {
         let request =
             ReceivedRequest { target: "/a?b".to_owned(), headers: headers.clone(), body: body.into(), route: None };
-        let head = r#""path":"/a?b","headers":{"authorization":"****","via":"a, b"}"#;
+        let head = r#""path":"/a?b","headers":{"authorization":"****","via":"a, b","x-signature":"****"}"#;
         assert_eq!(request.to_json(), format!("{{{head},{shown}}}"));
     }
 }
