@@ -118,6 +118,8 @@ type item struct {
 	Cost    *int64 `json:"cost,omitempty"`
 	Plan    string `json:"plan,omitempty"`
 	Reserve *bool  `json:"reserve,omitempty"`
+	// Anonymous tells a node that the key is an address behind a scope, and no customer.
+	Anonymous bool `json:"anonymous,omitempty"`
 }
 
 func itemsOf(limits []Limit) (items []item, err error) {

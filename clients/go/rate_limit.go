@@ -181,7 +181,7 @@ func (a *admission) items() (items []item, err error) {
 		// A node takes a greater cost for a mistake, but it is only one more that can never fit.
 		item := itemOf(policy, a.key, min(cost, costMax), "")
 		if item.Policy != "" {
-			item.Plan = plan
+			item.Plan, item.Anonymous = plan, a.Scope != "" && !a.isOwnKey
 		}
 		items = append(items, item)
 	}

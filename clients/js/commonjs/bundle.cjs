@@ -3497,7 +3497,7 @@ __name(itemsOf, "itemsOf");
 function leaseCall(limits, requestId, extensionMs) {
   const isExtension = extensionMs !== void 0;
   const reserved = limits.filter(({ reserve: reserve2 }) => reserve2 !== false);
-  const items = reserved.map((limit) => ({ ...limit, plan: void 0, reserve: void 0, cost: isExtension ? void 0 : limit.cost }));
+  const items = reserved.map((limit) => ({ ...limit, plan: void 0, reserve: void 0, anonymous: void 0, cost: isExtension ? void 0 : limit.cost }));
   return call(isExtension ? "extend" : "settle", items, requestId, extensionMs);
 }
 __name(leaseCall, "leaseCall");
@@ -5392,6 +5392,7 @@ var Limiter = class {
     for (const limit of limits) {
       limit.key = key;
       if (plan !== void 0 && !isRate(limit.policy)) limit.plan = plan;
+      if (scope && chosen === void 0 && !isRate(limit.policy)) Object.assign(limit, { anonymous: true });
     }
     return limits;
   }

@@ -73,7 +73,7 @@ export function itemsOf(limits) {
 export function leaseCall(limits, requestId, extensionMs) {
   const isExtension = extensionMs !== undefined;
   const reserved = limits.filter(({ reserve }) => reserve !== false);
-  const items = reserved.map((limit) => ({ ...limit, plan: undefined, reserve: undefined, cost: isExtension ? undefined : limit.cost }));
+  const items = reserved.map((limit) => ({ ...limit, plan: undefined, reserve: undefined, anonymous: undefined, cost: isExtension ? undefined : limit.cost }));
   return call(isExtension ? "extend" : "settle", items, requestId, extensionMs);
 }
 

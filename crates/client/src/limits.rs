@@ -20,6 +20,8 @@ pub struct Limit<'a> {
     pub(crate) cost: Option<u64>,
     pub(crate) plan: Option<&'a str>,
     pub(crate) reserve: bool,
+    /// Whether the key is an address behind a scope, which a node can't tell from a customer.
+    pub(crate) anonymous: bool,
 }
 
 /// The result of a check. With several limits, the numbers describe the one that denies for the longest time, or else
@@ -173,7 +175,7 @@ impl<'a> Limit<'a> {
     /// Creates a limit that costs one token in a check, or its estimate in a settlement. `policy` is the name of a
     /// stored policy, or a rate like `100/min`.
     pub fn new(policy: &'a str, key: &'a str) -> Limit<'a> {
-        Limit { policy, key, cost: None, plan: None, reserve: true }
+        Limit { policy, key, cost: None, plan: None, reserve: true, anonymous: false }
     }
 
     pub fn cost(self, cost: u64) -> Limit<'a> {
@@ -209,6 +211,7 @@ pub(crate) fn is_inline_rate(name: &str) -> bool {
 pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
     let item = |limit: &Limit<'_>| {
         let item = with_optional_field(limit.bucket_json(), "cost", limit.cost.or(Some(1)));
+        let item = with_optional_field(item, "anonymous", limit.anonymous.then_some(true));
         with_optional_field(
             with_optional_field(item, "plan", limit.plan),
             "reserve",

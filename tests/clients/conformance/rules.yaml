@@ -337,6 +337,13 @@
     - {times: 2, user: false, headers: {x-forwarded-for: "{ipv4}"}, gets: 201}
     - {user: false, headers: {x-forwarded-for: "{ipv4}"}, gets: 429 rate_limited}
 
+- rule: An address behind a scope is limited, but gets no invoice
+  setup: scoped
+  steps:
+    - {times: 2, user: false, headers: {x-forwarded-for: "{ipv4}"}, gets: 201}
+    - {user: false, headers: {x-forwarded-for: "{ipv4}"}, gets: 429 rate_limited}
+    - {gets: 201, invoiced: {"shop:{user}": true, "shop:{ipv4}": false}}
+
 - rule: A client can't choose its address
   setup: address
   steps:

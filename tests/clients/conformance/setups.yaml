@@ -19,6 +19,7 @@ policies:
   unseen: {rate: 1/day}
   calls: {algorithm: calendar, rate: 2/month}
   tokens: {algorithm: calendar, rate: 1000/month}
+  visits: {algorithm: calendar, rate: 2/month}
   unseen-tokens: {algorithm: calendar, rate: 1000/month}
   slots: {algorithm: concurrency, limit: 1}
   unseen-slots: {algorithm: concurrency, limit: 1}
@@ -55,6 +56,8 @@ setups:
   address:
     layers: [{limit: [two]}]
     gate: {limits: [{policy: two, key: "{client}"}]}
+  scoped:
+    layers: [{limit: [visits], key: user, scope: shop, counts: [201]}]
   user-at-address:
     layers: [{limit: [two], key: login}]
     gate: {limits: [{policy: two, key: "{account} {client}"}]}

@@ -188,6 +188,8 @@ export class Limiter {
     for (const limit of limits) {
       limit.key = key;
       if (plan !== undefined && !isRate(limit.policy)) limit.plan = plan;
+      // A node can't tell an address behind a scope from a customer.
+      if (scope && chosen === undefined && !isRate(limit.policy)) Object.assign(limit, { anonymous: true });
     }
     return limits;
   }

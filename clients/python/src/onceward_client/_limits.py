@@ -90,6 +90,10 @@ class Decision:
         return self.allowed
 
 
+class ScopedAddress(str):
+    """A key that is a client's address behind a scope. A node must be told that it is no customer."""
+
+
 class Check(Call):
     """Without a `request_id` or a lease, a check of a stored policy gets a `retry_id`, so that a quota counts it once."""
 
@@ -109,6 +113,8 @@ class Check(Call):
             naming, is_stored = _naming(policy)
             if is_stored:
                 self._stored.add(len(checks))
+                if isinstance(key, ScopedAddress):
+                    more += ',"anonymous":true'
             checks.append(f'{{{naming},"key":{to_json(as_name(key))},"cost":{1 if cost is None else to_json(cost)}{more}}}')
         #: The body without its `retry_id`, which is equal for equal checks.
         self.cache_key = self.content = _body(checks, request_id, lease)

@@ -89,12 +89,16 @@ pub struct CheckItemBody {
     /// For a reservation on a quota: what it costs if it expires, up to `cost`. Default: `cost`.
     #[schema(value_type = u64, maximum = 1_000_000_000_000_u64, required = false)]
     cost_if_expired: Field<u64>,
+    /// `true` if the key stands for a client's address, like `shop:192.0.2.1`. A quota then keeps no periods for it, as for a
+    /// bare address. API tokens bound to an account can't use it.
+    #[schema(value_type = bool, required = false)]
+    anonymous: Field<bool>,
 }
 
 type ChecksIn = BoundedList<Object<CheckItemBody>, CHECKS_MAX>;
 
 object!(CheckBody { checks, mode, request_id, retry_id, lease_ms });
-object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired });
+object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired, anonymous });
 
 /// Parses and validates the request body.
 pub fn parse(body: &[u8]) -> Result<ParsedCheck, Problem> {
@@ -137,6 +141,10 @@ impl ParsedCheck {
         if is_tenant(caller) && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
             return Err(Problem::new(Code::Forbidden, "this token is bound to one account, so it can't name a plan"));
         }
+        if is_tenant(caller) && self.items.iter().any(|item| item.options.is_address) {
+            return Err(Problem::new(Code::Forbidden, "this token is bound to one account, so it isn't anonymous"));
+        }
+        services.unmark_other_addresses(&mut self.items);
         for CheckItem { policy, .. } in self.items.iter().filter(|item| item.options.expiry_cost.is_some()) {
             if services.node.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
                 return Err(Problem::invalid(format!("cost_if_expired is only for quotas, and {policy:?} is none")));
@@ -182,7 +190,7 @@ fn parse_items(
         if items.iter().any(|other| other.options != item.options && other.shares_counter_with(&item)) {
             validator.reject(
                 format!("checks[{at}]"),
-                "repeats a policy and key with another plan or reserve, or another cost_if_expired",
+                "repeats a policy and key with another plan or reserve, or another cost_if_expired or anonymous",
             );
         }
         items.push(item);
@@ -220,7 +228,8 @@ fn parse_item(
     if expiry_cost.is_some() && (lease_us.is_none() || cost.is_some() && expiry_cost > cost) {
         validator.reject(path("cost_if_expired")(), "needs a reservation with lease_ms, and must be at most its cost");
     }
-    let options = ItemOptions { plan, lease_us, expiry_cost, ..ItemOptions::default() };
+    let is_address = validator.optional(check.anonymous, path("anonymous"), "true or false") == Some(true);
+    let options = ItemOptions { plan, lease_us, is_guarded: false, expiry_cost, is_address };
     Some(CheckItem { policy: policy?, key: key?, cost: cost?, options })
 }
 

@@ -291,7 +291,7 @@ impl RateLimit {
             taken.give_back(Instant::now());
         }
         if resets.is_some_and(|statuses| statuses.contains(&status)) {
-            if let Some(key) = resettable {
+            if let Some((key, _)) = resettable {
                 // A count may be left from an outage even if the nodes are back.
                 for policy in &self.policies {
                     fallback::reset(self.checker.onceward.known_policies, &Limit::new(policy, &key));
@@ -338,13 +338,14 @@ impl RateLimit {
         if costs.is_empty() {
             return Ok(Verdict::Admitted(Admitted::default()));
         }
-        let key = self.request_key(head)?;
+        let (key, is_scoped_address) = self.request_key(head)?;
         let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
         let mut limits = Vec::with_capacity(costs.len());
         for (policy, cost, reserve) in costs {
             let plan = plan.as_deref().filter(|_| !is_inline_rate(policy));
             // A node takes a greater cost for a mistake, but it is only one more that can never fit.
-            limits.push(Limit::new(policy, &key).cost(cost.min(COST_MAX)).plan(plan).reserve(reserve));
+            let limit = Limit::new(policy, &key).cost(cost.min(COST_MAX)).plan(plan).reserve(reserve);
+            limits.push(Limit { anonymous: is_scoped_address && !is_inline_rate(policy), ..limit });
         }
         let lease = limits.iter().any(|limit| limit.reserve).then(|| self.lease.unwrap_or(LEASE_DEFAULT));
         self.checker.check(self, &limits, lease).await
@@ -361,10 +362,13 @@ impl RateLimit {
         })
     }
 
-    fn request_key(&self, head: &Parts) -> Result<String, Problem> {
-        let key = self.custom_key(head).map_or_else(|| self.default_key(head), Ok)?;
+    /// Also returns whether the key is an address behind a scope.
+    fn request_key(&self, head: &Parts) -> Result<(String, bool), Problem> {
+        let custom = self.custom_key(head);
+        let is_scoped_address = custom.is_none() && self.scope.is_some();
+        let key = custom.map_or_else(|| self.default_key(head), Ok)?;
         let key = self.scope.as_ref().map_or_else(|| key.clone(), |scope| format!("{scope}:{key}"));
-        Ok(if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key })
+        Ok((if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key }, is_scoped_address))
     }
 }
 

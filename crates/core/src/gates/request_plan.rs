@@ -78,11 +78,11 @@ impl<'g> RequestPlan<'g> {
     }
 }
 
-/// Returns whether a limit's key has the client's address, and nothing else that tells one caller from another.
-fn names_only_address(limit: &LimitSpec, missing: &[KeyPart]) -> bool {
-    let parts = limit.key.placeholders().map(|slot| &slot.part);
-    let mut callers = parts.filter(|part| !matches!(part, KeyPart::Method | KeyPart::Route)).peekable();
-    callers.peek().is_some() && callers.all(|part| *part == KeyPart::Client || missing.contains(part))
+/// Returns whether a limit's key has the client's address, and neither the caller's account nor a claim.
+fn stands_for_address(limit: &LimitSpec, missing: &[KeyPart]) -> bool {
+    let given = || limit.key.placeholders().map(|slot| &slot.part).filter(|part| !missing.contains(part));
+    (!missing.is_empty() || given().any(|part| *part == KeyPart::Client))
+        && !given().any(|part| matches!(part, KeyPart::Account | KeyPart::Claim(_)))
 }
 
 impl<'g> RouteMatch<'g, '_> {
@@ -122,8 +122,8 @@ impl<'g> RouteMatch<'g, '_> {
             {
                 return Err(PlanError::Missing(part.clone()));
             }
-            if let Some(billed) = checks.first_mut().filter(|_| is_billed && names_only_address(limit, &missing)) {
-                billed.options.is_address = is_quota(billed);
+            if let Some(billed) = checks.first_mut().filter(|_| is_billed && stands_for_address(limit, &missing)) {
+                billed.options.is_address = true;
             }
             let mut checks = checks.into_iter();
             match guess {

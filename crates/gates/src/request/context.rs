@@ -5,7 +5,6 @@ use std::{slice, sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_core::{
-    format::Capability,
     gates::{CostEstimate, HashSecret, KeyPart, LimitSpec, PlanError, RequestPlan, RouteMatch, bounds::LIMITS_MAX},
     limits::{CheckItem, CheckMode, Decision, DenialReason, ItemResult, LimitRefusal, Override, Policy},
     system::Gate,
@@ -169,10 +168,7 @@ impl<'v> RequestContext<'v> {
         let problem = match plan(matched) {
             Ok(mut plan) => {
                 self.require_client_address(matched, &plan)?;
-                for check in plan.checks.iter_mut().filter(|check| check.options.is_address) {
-                    check.options.is_address =
-                        self.gateway.services.node.format().supports(Capability::OnlyBilledPeriods);
-                }
+                self.gateway.services.unmark_other_addresses(&mut plan.checks);
                 if let Some(early_fields) = &matched.early_fields {
                     Box::pin(self.fit_late_estimates(early_fields, &mut plan)).await;
                 }

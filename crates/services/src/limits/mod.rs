@@ -17,8 +17,9 @@ pub mod usage;
 
 use onceward_core::{
     cluster::ShardId,
+    format::Capability,
     limits::{
-        OnUnavailable, Policy, PolicyName, Rate,
+        CheckItem, OnUnavailable, Policy, PolicyName, Rate,
         bounds::{BURST_MAX, KEY_BYTES_MAX},
     },
 };
@@ -31,6 +32,14 @@ impl Services {
     pub fn may_be_quota(&self, policy: &str) -> bool {
         Policy::rate_from_implicit_name(policy).is_none()
             && self.node.test_policy(policy, |spec| spec.kind.calendar().is_some()) != Some(false)
+    }
+
+    /// Leaves the mark of an address only on the items of quotas, and only if the cluster's format has it.
+    pub fn unmark_other_addresses(&self, items: &mut [CheckItem]) {
+        for item in items.iter_mut().filter(|item| item.options.is_address) {
+            item.options.is_address =
+                self.may_be_quota(&item.policy) && self.node.format().supports(Capability::OnlyBilledPeriods);
+        }
     }
 
     /// Returns what a client must know of a check's item to decide by itself while it reaches no node.

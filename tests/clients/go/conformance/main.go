@@ -25,7 +25,7 @@ type layer struct {
 		MaxBodyBytes          int64 `json:"max_body_bytes"`
 	}
 	Limit               []string
-	Key, Slots          string
+	Key, Slots, Scope   string
 	Cost, Plan, Refusal bool
 	Counts, Resets      []int
 	Reserve             map[string]int64
@@ -76,6 +76,7 @@ func (l layer) middleware(client *onceward.Client) routers.Middleware {
 	options := onceward.RateLimitOptions{
 		Limits: l.Limit, Slots: strings.Fields(l.Slots), Counts: l.Counts, Resets: l.Resets, Timeout: 30 * time.Second,
 		FailOpen: l.FailOpen != nil && *l.FailOpen, FailClosed: l.FailOpen != nil && !*l.FailOpen,
+		Scope:   l.Scope,
 		Reserve: map[string]func(*http.Request) int64{},
 		Key: map[string]func(*http.Request) string{
 			"user":  user,

@@ -231,18 +231,28 @@ async fn key_that_is_made_of_an_address_leaves_no_invoice(site: &GateCluster) {
     site.cluster.api(1).put_policy_until_in_force("visitors", quota("1/month")).await;
     let gate = site.draft("visitors").await;
     let keys =
-        ["ip-{client}", "{client|hash}", "{method}:{client}", "{header.x-org}:search", "{header.x-org}@{client}"];
+        ["ip-{client}", "{client|hash}", "{header.host}:{client}", "{header.x-org}:{method}", "{account}@{client}"];
     for key in keys {
-        let route = merged(limited_by_part("/**", "visitors", key), json!({"anonymous": true}));
-        gate.settle(json!({"routes": [route]})).await;
-        for headers in [&[][..], &["x-org: acme"]].into_iter().take(1 + usize::from(key.contains("x-org"))) {
+        let route = merged(limited_by_part("/**", "visitors", key), json!({"anonymous": !key.contains("account")}));
+        let mut spec = json!({"routes": [route]});
+        if key.contains("account") {
+            spec["account"] = "{header.x-org}".into();
+        }
+        gate.settle(spec).await;
+        let (visitor, customer) = (&[][..], &["x-org: acme"][..]);
+        let callers = if key.contains("account") { vec![customer] } else { vec![visitor] };
+        for headers in callers.into_iter().chain(key.contains("x-org").then_some(customer)) {
             gate.send("GET /", headers, "").await.expect_status(200);
             gate.send("GET /", headers, "").await.expect_status(429);
         }
     }
+    for (key, anonymous) in [("shop:192.0.2.1", true), ("shop:ann", false)] {
+        let check = json!({"checks": [{"policy": "visitors", "key": key, "anonymous": anonymous}]});
+        gate.api.try_check(&check).await.unwrap().expect_status(200);
+    }
     let mut lines = invoiced(site, &gate);
     lines.sort();
-    assert_eq!(lines, ["acme:search", "acme@127.0.0.1"]);
+    assert_eq!(lines, ["acme:GET", "acme@127.0.0.1", "shop:ann"]);
 }
 
 async fn invented_keys_and_failures_leave_no_invoice(site: &GateCluster) {

@@ -14,7 +14,7 @@ from .._calls import Steps, Unavailable, Work
 from .._charges import Charge
 from .._errors import Refused
 from .._leases import COST_MAX, Cost, check_length
-from .._limits import Check, Decision, Fields, decision_of, is_rate, limit_headers, results_of
+from .._limits import Check, Decision, Fields, ScopedAddress, decision_of, is_rate, limit_headers, results_of
 from .._log import log
 from .._multipart import digest
 from .._nodes import Call, Nodes
@@ -207,6 +207,8 @@ class Limiter:
                 self._warnings.once(NO_ADDRESS)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         key = _bucket(self.scope, name)
+        if self.scope and not name_of(chosen, "key"):
+            key = ScopedAddress(key)
         key_of_rates = _bucket(route, name) if route and self.scope is None else key
         plan = name_of((yield from _value(self.plan, request)), "plan") if callable(self.plan) else self.plan or None
         limits = []

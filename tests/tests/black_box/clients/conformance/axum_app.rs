@@ -77,6 +77,7 @@ fn with_layer(route: MethodRouter<ApiClient>, onceward: &Onceward, layer: &Value
         "refusal" => limit.refusal(|_, _| Json(json!({ "wait": true }))),
         "counts" => limit.counts(statuses(value)),
         "resets" => limit.resets(statuses(value)),
+        "scope" => limit.scope(value.as_str().unwrap()),
         "slots" => limit.slots(value.as_str().unwrap()),
         "reserve" => value.as_object().unwrap().iter().fold(limit, |limit, (policy, estimate)| {
             let estimate = estimate.as_u64().unwrap();

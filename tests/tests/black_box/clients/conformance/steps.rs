@@ -128,6 +128,11 @@ impl<'a> Caller<'a> {
             let events = messages["data"].as_array().map_or(0, Vec::len);
             ensure!(events == expected, "expected {expected} events, got {events}");
         }
+        for (key, &expected) in &step.invoiced {
+            let path = format!("/v1/policies/visits/periods?period={}", jiff::Timestamp::now().strftime("%Y-%m"));
+            let periods = self.node.get(&path).await.expect_status(200).body;
+            ensure!(periods.contains(&format!("{key:?}")) == expected, "expected {expected} for {key} in {periods}");
+        }
         let end = Instant::now() + SETTLED_MAX;
         for (policy, &expected) in &step.used {
             loop {

@@ -55,6 +55,7 @@ pub struct Step {
     pub json: Map<String, Value>,
     pub used: BTreeMap<String, u64>,
     pub events: Option<usize>,
+    pub invoiced: BTreeMap<String, bool>,
 }
 
 impl Table {
