@@ -15,7 +15,8 @@ NEEDS_RELEASE='binary(black_box) & (
 SLOW='test(/^(clients::(bills|scenarios|packages::the_client_for|receipts::every)|docs::the_(examples|first|other)|openapi)/)
   | test(/^(console::(operator_(finds|creates)|only|overrides|the_audit)|languages::(a_gate|generated))/)
   | test(/^(damage::(a_damaged_table|a_wrong_bit|recover_takes)|gate_clients::the_(export|official_sdks_of_providers))/)
-  | test(/^healing::a_node_heals_itself_whether/)
+  | test(/^healing::a_node_heals_itself_whether|^pages::(deliveries::each_button|browser::every_live_page)/)
+  | test(/^clients::receipts::(a_receipt_in_go|the_recipes|python_receipt|an_event_in_python)/)
   | test(/model::|configuration::outages|a_month_is_closed|with_the_app_down|the_space_of_expired|needs_only_the_keyboard/)
   | test(/a_job_sends_all|responses_outlast_75|paid_api_guide_settles|all_nodes_ten_times|restore_obeys_its_rate_limit|a_node_that_is_given_more/)'
 
