@@ -78,11 +78,16 @@ impl<'g> RequestPlan<'g> {
     }
 }
 
-/// Returns whether a limit's key has the client's address, and neither the caller's account nor a claim.
+/// Returns whether only the client's address names the caller in a limit's key. Its account and claims do that if it has
+/// any, and otherwise any other part of the request may.
 fn stands_for_address(limit: &LimitSpec, missing: &[KeyPart]) -> bool {
-    let given = || limit.key.placeholders().map(|slot| &slot.part).filter(|part| !missing.contains(part));
-    (!missing.is_empty() || given().any(|part| *part == KeyPart::Client))
-        && !given().any(|part| matches!(part, KeyPart::Account | KeyPart::Claim(_)))
+    let parts = || limit.key.placeholders().map(|slot| &slot.part);
+    let is_credential = |part: &KeyPart| matches!(part, KeyPart::Account | KeyPart::Claim(_));
+    let has_credential = parts().any(is_credential);
+    let may_name =
+        |part: &&KeyPart| is_credential(part) || !(has_credential || matches!(part, KeyPart::Method | KeyPart::Route));
+    let mut names = parts().filter(may_name).peekable();
+    names.peek().is_some() && names.all(|part| *part == KeyPart::Client || missing.contains(part))
 }
 
 impl<'g> RouteMatch<'g, '_> {

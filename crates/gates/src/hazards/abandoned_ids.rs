@@ -8,7 +8,7 @@ use onceward_core::{
     webhooks::{AppRef, InboxView, ListPage, MessageFilter, MessageView, PageRequest, WebhookQuery},
 };
 use onceward_http::problem::Problem;
-use onceward_schemes::scheme::SigningScheme;
+use onceward_schemes::{scheme::SigningScheme, token::TokenLocation};
 use onceward_services::webhooks::request::run_query;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -114,13 +114,17 @@ fn shares_secret(gateway: &Gateway, one: &ReceiveSpec, other: &ReceiveSpec) -> b
     one.signed_by == other.signed_by && one_secrets.iter().any(|secret| other_secrets.contains(secret))
 }
 
-/// Returns false if a stored event lacks the signature header of a route, and so comes from another provider.
+/// Returns false if a stored event lacks the header of a route's signature or token, and so comes from another provider.
 fn may_accept(gateway: &Gateway, spec: &ReceiveSpec, event: &MessageView) -> bool {
     let request = event.payload.as_ref().and_then(|payload| serde_json::from_slice::<Value>(payload).ok());
     let (Some(request), Ok(scheme)) = (request, SigningScheme::resolve(&spec.signed_by)) else { return true };
+    let names = match &scheme.token {
+        Some(TokenLocation::Header(name)) => std::slice::from_ref(name),
+        _ => &scheme.signature_header,
+    };
     !gateway.services.node.format().supports(Capability::NamesOfSignatures)
-        || scheme.signature_header.is_empty()
-        || scheme.signature_header.iter().any(|name| request["headers"].get(name.as_str()).is_some())
+        || names.is_empty()
+        || names.iter().any(|name| request["headers"].get(name.as_str()).is_some())
 }
 
 /// Returns the newest event of an inbox that hasn't expired. An id expires with its event.

@@ -230,21 +230,23 @@ async fn request_without_a_part_of_a_quotas_key_bills_no_stranger(site: &GateClu
 async fn key_that_is_made_of_an_address_leaves_no_invoice(site: &GateCluster) {
     site.cluster.api(1).put_policy_until_in_force("visitors", quota("1/month")).await;
     let gate = site.draft("visitors").await;
-    let keys =
-        ["ip-{client}", "{client|hash}", "{header.host}:{client}", "{header.x-org}:{method}", "{account}@{client}"];
-    for key in keys {
-        let route = merged(limited_by_part("/**", "visitors", key), json!({"anonymous": !key.contains("account")}));
-        let mut spec = json!({"routes": [route]});
-        if key.contains("account") {
-            spec["account"] = "{header.x-org}".into();
-        }
-        gate.settle(spec).await;
-        let (visitor, customer) = (&[][..], &["x-org: acme"][..]);
-        let callers = if key.contains("account") { vec![customer] } else { vec![visitor] };
-        for headers in callers.into_iter().chain(key.contains("x-org").then_some(customer)) {
-            gate.send("GET /", headers, "").await.expect_status(200);
-            gate.send("GET /", headers, "").await.expect_status(429);
-        }
+    let signer = Signer::new("k");
+    let jwt = json!({"jwks": {"keys": [signer.jwk(json!({}))]}, "audience": "shop"});
+    let (visitor, customer) = (&[][..], &["x-org: acme"][..]);
+    for (key, headers) in [
+        ("ip-{client}", visitor),
+        ("{client|hash}", visitor),
+        ("{account}:{header.host}", visitor),
+        ("{header.x-org}:{method}", visitor),
+        ("{header.x-org}:{method}", customer),
+        ("{header.x-org}@{client}", customer),
+        ("{header.x-org}/{query.model}", customer),
+    ] {
+        let route = merged(limited_by_part("/**", "visitors", key), json!({"anonymous": true}));
+        let caller = if key.contains("account") { json!({"account": "{claim.sub}", "jwt": jwt}) } else { json!({}) };
+        gate.settle(merged(caller, json!({"routes": [route]}))).await;
+        gate.send("GET /", headers, "").await.expect_status(200);
+        gate.send("GET /", headers, "").await.expect_status(429);
     }
     for (key, anonymous) in [("shop:192.0.2.1", true), ("shop:ann", false)] {
         let check = json!({"checks": [{"policy": "visitors", "key": key, "anonymous": anonymous}]});
@@ -252,7 +254,7 @@ async fn key_that_is_made_of_an_address_leaves_no_invoice(site: &GateCluster) {
     }
     let mut lines = invoiced(site, &gate);
     lines.sort();
-    assert_eq!(lines, ["acme:GET", "acme@127.0.0.1", "shop:ann"]);
+    assert_eq!(lines, ["acme/127.0.0.1", "acme:GET", "acme@127.0.0.1", "shop:ann"]);
 }
 
 async fn invented_keys_and_failures_leave_no_invoice(site: &GateCluster) {

@@ -65,6 +65,7 @@ async fn a_new_route_must_name_its_inbox_only_if_another_may_have_its_ids() {
         (json!([route("/github", json!({ "provider": "github" })), plain("/h/u")]), 200),
         // By now, only its events say that the inbox h-name was for Stripe.
         (json!([route("/octocat", json!({ "provider": "github", "secrets": [OTHER] })), plain("/h/u")]), 200),
+        (json!([route("/lab", json!({ "provider": "gitlab-token", "secrets": [OTHER] })), plain("/h/u")]), 200),
         (json!([route("/chat", json!({ "provider": "slack", "secrets": [OTHER] })), plain("/h/u")]), 200),
     ] {
         let answer = put_routes(&cluster, &app, routes.clone()).await;
