@@ -56,6 +56,8 @@ pub const READ_BYTES_MAX: usize = 16 * 1024 - 1;
 pub const SLOW_CLIENT_AFTER: Duration = Duration::from_secs(1);
 /// What an unfinished body counts for its handler's state, and the step in which heads are counted.
 pub const UNFINISHED_BYTES_STEP: usize = 4 * 1024;
+/// The memory of a decoded header, beside its name and value.
+pub const HEADER_OVERHEAD_BYTES: usize = 80;
 
 /// hyper's own limit on the size of a request head, above the configurable one.
 pub const HEAD_BYTES_HARD_MAX: usize = 128 * 1024;

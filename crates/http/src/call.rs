@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use crate::{
-    FrontendState, Operation,
+    FrontendState, Operation, RequestBody,
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem, RequestPart},
@@ -322,7 +322,7 @@ pub async fn peek_body(mut body: Body, max: usize, frontend: &FrontendState) -> 
     };
     // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
-    let is_complete = timeout(wait, reading).await.unwrap_or(Ok(false))?;
+    let is_complete = timeout(wait, RequestBody::buffering(reading)).await.unwrap_or(Ok(false))?;
     let start = BudgetedBody { bytes: start.freeze(), budget_permit }.into_bytes();
     if is_complete && trailers.is_none() {
         return Ok(PeekedBody { body: start.clone().into(), start, is_complete });
@@ -343,7 +343,7 @@ async fn read_with_timeout(
     frontend: &FrontendState,
     fits: impl FnMut(usize) -> bool,
 ) -> Result<BudgetedBody, Problem> {
-    let mut reading = pin!(read_without_timeout(body, max, frontend, fits));
+    let mut reading = pin!(RequestBody::buffering(read_without_timeout(body, max, frontend, fits)));
     // A small body arrives together with its head, so it needs no timer.
     if let Some(read) = reading.as_mut().now_or_never() {
         return read;

@@ -103,6 +103,7 @@ impl<F: RequestHandler> ConnectionServer<F> {
         let connection = Connection { client, activity: slot.0.clone(), refusal: None };
         let serving = pin!(self.handshake_and_serve(stream, &connection));
         if slot.0.run_until_evicted(serving).await.is_none() {
+            self.handler.metrics().evicted_connections.inc();
             debug!(%client, "a waiting connection has made room");
         }
     }
@@ -153,7 +154,7 @@ impl<F: RequestHandler> ConnectionServer<F> {
         let (handler, client, activity) = (self.handler.clone(), connection.client, connection.activity.clone());
         let answer = service_fn(move |request: Request<Incoming>| {
             let (handler, in_progress) = (handler.clone(), activity.begin_request());
-            let request = request.map(|body| RequestBody::new(body, &activity));
+            let request = RequestBody::wrap(request, &activity);
             async move {
                 let response = handler.respond(client.ip(), request).await;
                 Ok::<_, Infallible>(response.map(|body| keep_in_progress(body, in_progress)))
@@ -187,7 +188,7 @@ impl<F: RequestHandler> ConnectionServer<F> {
         let upgraded = &Mutex::new(None);
         let answer = |request: Request<Incoming>| {
             let in_progress = activity.begin_request();
-            let request = request.map(|body| RequestBody::new(body, activity));
+            let request = RequestBody::wrap(request, activity);
             let responding = match refusal {
                 None => self.handler.respond(client.ip(), request),
                 Some(full) => self.handler.respond_over_limit(Problem::from(*full), client.ip(), request),

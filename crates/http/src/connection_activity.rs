@@ -145,13 +145,13 @@ impl ConnectionActivity {
         self.change_unfinished_bytes(before, bytes);
     }
 
-    /// Ends the count of a head or a TLS handshake, and returns its bytes.
-    pub fn end_head(&self) -> usize {
+    /// Ends the count of a head or a TLS handshake.
+    pub fn end_head(&self) {
         let mut state = self.state.lock();
-        let (bytes, counted) = (mem::take(&mut state.head_bytes), mem::take(&mut state.counted_head_bytes));
+        let counted = mem::take(&mut state.counted_head_bytes);
+        state.head_bytes = 0;
         drop(state);
         self.change_unfinished_bytes(counted, 0);
-        bytes
     }
 
     pub fn change_unfinished_bytes(&self, before: usize, after: usize) {

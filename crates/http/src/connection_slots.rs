@@ -189,6 +189,11 @@ impl SlotAddress {
         }
     }
 
+    /// Returns the most that one request counts, so that none is evicted for its size alone.
+    pub fn request_bytes_max(&self) -> usize {
+        self.port.unfinished_bytes_max / 2
+    }
+
     pub fn count_stalled_body(&self, is_stalled: bool) {
         match is_stalled {
             true => self.port.stalled_bodies.fetch_add(1, Relaxed),

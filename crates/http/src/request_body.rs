@@ -8,13 +8,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::{
+    Request,
+    body::{Body, Frame, Incoming, SizeHint},
+};
 
 use crate::{
-    bounds::{BODY_BYTES_UNCOUNTED, UNFINISHED_BYTES_STEP},
+    bounds::{BODY_BYTES_UNCOUNTED, HEADER_OVERHEAD_BYTES, UNFINISHED_BYTES_STEP},
     connection_activity::ConnectionActivity,
     connection_slots::SlotAddress,
 };
+
+tokio::task_local! {
+    static IS_BUFFERING: ();
+}
 
 pub struct RequestBody {
     body: Incoming,
@@ -28,12 +35,32 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    pub(crate) fn new(body: Incoming, connection: &Arc<ConnectionActivity>) -> RequestBody {
-        let (has_ended, head_bytes, connection) = (body.is_end_stream(), connection.end_head(), connection.clone());
+    pub(crate) fn wrap(request: Request<Incoming>, connection: &Arc<ConnectionActivity>) -> Request<RequestBody> {
+        let (has_ended, connection) = (request.body().is_end_stream(), connection.clone());
+        connection.end_head();
         if !has_ended {
             connection.begin_body();
         }
-        RequestBody { body, connection, has_ended, is_stalled: false, head_bytes, body_bytes: 0, counted_bytes: 0 }
+        // HTTP/2 may send a header in one byte, so the decoded ones count.
+        let headers =
+            request.headers().iter().map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
+        let head_bytes = headers.sum::<usize>() + request.uri().path_and_query().map_or(0, |it| it.as_str().len());
+        let (is_stalled, body_bytes, counted_bytes) = (false, 0, 0);
+        request.map(|body| RequestBody {
+            body,
+            connection,
+            has_ended,
+            is_stalled,
+            head_bytes,
+            body_bytes,
+            counted_bytes,
+        })
+    }
+
+    /// Runs a reader that keeps the bytes in memory, so that they count against the budget of unfinished requests. Those
+    /// of a body that is forwarded don't.
+    pub fn buffering<F: Future>(reader: F) -> impl Future<Output = F::Output> {
+        IS_BUFFERING.scope((), reader)
     }
 
     /// Returns how many requests on this port wait for their bodies.
@@ -45,6 +72,14 @@ impl RequestBody {
         if mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
             self.connection.set_body_stalled(is_stalled);
         }
+    }
+
+    /// A large body counts twice, so that those which wait for their clients leave half of the node's budget for large
+    /// bodies to others.
+    fn unfinished_bytes(&self) -> usize {
+        let kept = if IS_BUFFERING.try_get().is_ok() { self.body_bytes } else { 0 };
+        let bytes = UNFINISHED_BYTES_STEP + self.head_bytes + if kept > BODY_BYTES_UNCOUNTED { 2 * kept } else { kept };
+        bytes.min(self.connection.slot().map_or(0, SlotAddress::request_bytes_max))
     }
 
     fn count(&mut self, bytes: usize) {
@@ -70,9 +105,7 @@ impl Body for RequestBody {
             _ if self.has_ended => {}
             Poll::Pending => {
                 self.set_stalled(true);
-                // A larger body is passed on, or counts against the budget of large bodies.
-                let kept = if self.body_bytes <= BODY_BYTES_UNCOUNTED { self.body_bytes } else { 0 };
-                let bytes = UNFINISHED_BYTES_STEP + self.head_bytes.max(kept);
+                let bytes = self.unfinished_bytes();
                 self.count(bytes);
             }
             Poll::Ready(None) => self.end(true),

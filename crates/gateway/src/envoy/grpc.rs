@@ -87,7 +87,7 @@ impl EnvoyService {
         caller.check_permission(Permission::Limits).map_err(status_of)?;
         let (mut head, body) = request.into_parts();
         let mut permits = Vec::new();
-        let read = timeout(BODY_READ_TIMEOUT, self.read_body(body, &mut permits)).await;
+        let read = timeout(BODY_READ_TIMEOUT, RequestBody::buffering(self.read_body(body, &mut permits))).await;
         let read = read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??;
         let slot = self.in_flight.try_acquire();
         if slot.is_err() {

@@ -98,6 +98,7 @@ pub struct Metrics {
     pub refused_in_flight: Counter,
     pub refused_bodies: Counter,
     pub refused_connections: Counter,
+    pub evicted_connections: Counter,
     pub backups_failed: Counter,
     pub gate_settlements_failed: Counter,
     /// This counter has no labels, so that it exists before its first increase, and an alert can see that increase.
@@ -212,6 +213,12 @@ impl Default for Metrics {
             "Connections refused because too many were open",
             refused_connections.clone(),
         );
+        let evicted_connections = Counter::default();
+        registry.register(
+            "http_evicted_connections",
+            "Connections without a whole request that were closed to make room for others",
+            evicted_connections.clone(),
+        );
         let certificates = Family::default();
         registry.register(
             "certificate_expiry_timestamp_seconds",
@@ -240,6 +247,7 @@ impl Default for Metrics {
             refused_in_flight,
             refused_bodies,
             refused_connections,
+            evicted_connections,
             backups_failed,
         }
     }

@@ -89,7 +89,33 @@ async fn unfinished_bodies_share_a_budget_and_a_modest_caller_keeps_its_own() {
     let _held = tokio::join!(crowd(3_200, ports[0], &of_gate, &call), crowd(3_200, ports[1], &of_api, &call));
     let peak = peak_resident_bytes(site.cluster.pids()[0]);
     println!("the node took {} MiB", peak >> 20);
+    assert!(gate.api.metric("onceward_http_evicted_connections_total").await > 0.0);
     assert!(peak < MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unfinished_large_bodies_leave_room_for_a_large_one_on_each_port() {
+    let (_site, gate, ports) = one_node().await;
+    let whole = unfinished(&gate.host(), 250_000, 0);
+    let call = async || {
+        assert_eq!(&first_bytes(send_from(4, ports[0], &whole).await).await, b"HTTP/1.1 200");
+        // Blanks aren't JSON, which the API says only once it has read them all.
+        let blanks = unfinished("localhost", 250_000, 0);
+        assert_eq!(&first_bytes(send_from(4, ports[1], &blanks).await).await, b"HTTP/1.1 400");
+    };
+    crowd(600, ports[0], &unfinished(&gate.host(), 200_000, 100), call).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_uploads_that_a_gate_forwards_use_up_no_budget() {
+    let builder = cluster().nodes(1).data_shards(1).set("http.max_buffered_bytes", 4 << 20);
+    let site = GateCluster::start(builder).await;
+    let gate = site.gate("files", json!({})).await;
+    let (port, upload) = (address_of(&site.cluster.gates()[0].url), unfinished(&gate.host(), 65_000, 100));
+    for mut stream in crowd(300, port, &upload, async || call_both(&gate).await).await {
+        stream.write_all(&[b' '; 100]).await.unwrap();
+        assert_eq!(&first_bytes(stream).await, b"HTTP/1.1 200");
+    }
 }
 
 async fn first_bytes<const COUNT: usize>(mut stream: TcpStream) -> [u8; COUNT] {
@@ -118,7 +144,7 @@ async fn a_head_is_refused_when_it_passes_the_limit_and_not_before() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_connects_beside_silent_callers_and_a_tls_handshake_is_bounded() {
+async fn envoy_connects_beside_silent_callers_and_heads_and_handshakes_are_bounded() {
     let [envoy, tls] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
     let mut node = onceward_tests::cluster::Cluster::builder().nodes(1).data_shards(1).prepare();
     issue(node.dir(), 1, &test_ca(), 2_100);
@@ -135,6 +161,14 @@ async fn envoy_connects_beside_silent_callers_and_a_tls_handshake_is_bounded() {
         let connect = async || assert_eq!(first_bytes::<4>(send_from(1, envoy, HTTP2_START).await).await[3], 4);
         crowd(CROWD, envoy, bytes, connect).await;
     }
+    // Each stream has the header `a` 3000 times, in a byte each, and no body yet.
+    let path = b"/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
+    let head = [&[0x83, 0x86, 4, path.len() as u8][..], path, b"\x40\x01a\0", &[0xbe; 3_000]].concat();
+    let frame =
+        |id: u32| [&(head.len() as u32).to_be_bytes()[1..], &[1, 4], &(2 * id + 1).to_be_bytes(), &head].concat();
+    let streams = Vec::from_iter(HTTP2_START.iter().copied().chain((0..400).flat_map(frame)));
+    let mut hoarder = send_from(4, envoy, &streams).await;
+    let _ = timeout(WAIT_MAX, hoarder.read_to_end(&mut Vec::new())).await.expect("it is evicted");
     // These records have most of a hello of 65 000 bytes.
     let mut hello = [[22, 3, 1, 0x3e, 0x80].as_slice(), &[0; 16_000]].concat().repeat(4);
     hello[5..9].copy_from_slice(&[1, 0, 0xfd, 0xe8]);
