@@ -37,6 +37,8 @@ pub const FAILING_CONCURRENCY_MAX: usize = 2;
 /// After this many consecutive failures, a healthy endpoint counts as failing. A single failure must not slow down a
 /// busy endpoint.
 pub const FAILING_STREAK: u32 = 3;
+/// An endpoint counts as responsive for this long after a successful attempt.
+pub const RESPONSIVE_FOR: Duration = Duration::from_secs(1);
 /// One endpoint may use a quarter of the node's free permits. An application may exceed its own share by as much for
 /// endpoints that have nothing in flight, so that its slow endpoints can't starve its other ones.
 pub const ENDPOINT_SHARE_DIVISOR: usize = 4;

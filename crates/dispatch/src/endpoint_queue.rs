@@ -13,7 +13,7 @@ use crate::{
     adaptive_concurrency::AdaptiveConcurrency,
     bounds::{
         ENDPOINT_IDLE_TIMEOUT, ENDPOINT_UNRECORDED_MAX, FAILING_CONCURRENCY_MAX, FAILING_STREAK,
-        HEALTHY_CONCURRENCY_MAX, READ_AHEAD, UNTESTED_CONCURRENCY_MAX,
+        HEALTHY_CONCURRENCY_MAX, READ_AHEAD, RESPONSIVE_FOR, UNTESTED_CONCURRENCY_MAX,
     },
     early_retries::EarlyRetries,
     permits::{EndpointHealth, InFlight},
@@ -50,6 +50,7 @@ pub(crate) struct EndpointQueue {
     closed: bool,
     /// The number of consecutive failed attempts.
     failure_streak: u32,
+    last_success: Option<Instant>,
     /// The current concurrency limit, which successes raise and failures lower.
     window: usize,
     /// An additional concurrency limit, which applies while a redelivery job runs.
@@ -97,6 +98,7 @@ impl EndpointQueue {
             not_before: None,
             closed: false,
             failure_streak: 0,
+            last_success: None,
             window: UNTESTED_CONCURRENCY_MAX,
             job_concurrency: AdaptiveConcurrency::new(concurrency),
             has_jobs: false,
@@ -147,6 +149,10 @@ impl EndpointQueue {
             UNTESTED_CONCURRENCY_MAX => EndpointHealth::Unknown,
             _ => EndpointHealth::Healthy,
         }
+    }
+
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.last_success.is_some_and(|at| at.elapsed() < RESPONSIVE_FOR)
     }
 
     /// Returns whether the endpoint may have a delivery to start, and its own limits allow another attempt.
@@ -259,7 +265,7 @@ impl EndpointQueue {
 
     pub(crate) fn adjust_concurrency(&mut self, succeeded: bool) {
         if succeeded {
-            self.failure_streak = 0;
+            (self.failure_streak, self.last_success) = (0, Some(Instant::now()));
             self.window =
                 (self.window.max(UNTESTED_CONCURRENCY_MAX) + 1).min(self.concurrency.max(HEALTHY_CONCURRENCY_MAX));
             return;

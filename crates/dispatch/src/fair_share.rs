@@ -46,9 +46,6 @@ impl AppShares {
         permits: &AttemptPermits,
     ) -> bool {
         let Some(share) = self.0.get(&app) else { return true };
-        if !is_within_fair_share(own.attempts, 0, permits.further_available()) {
-            return false;
-        }
         let has_attempt = EndpointHealth::ALL[..=health as usize].iter().all(|kind| {
             let left = permits.available(*kind).attempts;
             is_within_share(share.attempts[*kind as usize], own.attempts, 1, left)

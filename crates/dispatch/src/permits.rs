@@ -66,9 +66,11 @@ impl AttemptPermits {
         }
     }
 
-    /// Returns how many more attempts may start to endpoints that have one in flight already.
-    pub(crate) fn further_available(&self) -> usize {
-        self.further_max.saturating_sub(self.further.load(Relaxed))
+    /// Returns how many more attempts may start to endpoints that have one in flight already. The last quarter is for
+    /// responsive ones, so that receivers which hang don't cut the others down to one attempt at a time.
+    pub(crate) fn further_available(&self, is_responsive: bool) -> usize {
+        let reserved = if is_responsive { 0 } else { self.further_max / 4 };
+        self.further_max.saturating_sub(reserved + self.further.load(Relaxed))
     }
 
     /// Records a change in the number of an endpoint's attempts in flight.

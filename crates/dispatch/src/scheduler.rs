@@ -7,7 +7,7 @@ use std::{
 };
 
 use onceward_core::{
-    fair::FairQueue,
+    fair::{FairQueue, is_within_fair_share},
     webhooks::{AppId, EndpointKey},
 };
 use tokio::time::Instant;
@@ -88,7 +88,9 @@ impl EndpointScheduler {
     pub(crate) fn is_within_fair_share(&self, endpoint: EndpointKey) -> bool {
         let Some(queue) = self.by_endpoint.get(&endpoint) else { return false };
         let payload_bytes = queue.peek_next().map_or(0, |next| next.payload_bytes as usize);
-        self.shares.may_start(endpoint.app, queue.health(), queue.in_flight(), payload_bytes, &self.node.permits)
+        let (own, permits) = (queue.in_flight(), &self.node.permits);
+        is_within_fair_share(own.attempts, 0, permits.further_available(queue.is_responsive()))
+            && self.shares.may_start(endpoint.app, queue.health(), own, payload_bytes, permits)
     }
 
     /// Stops scheduling the endpoint until an attempt of its application has ended.

@@ -186,12 +186,19 @@ async fn receivers_that_begin_to_hang_together_leave_permits_for_a_quiet_one() {
     }
     receiver.wait("/hangs", 250, SOON).await;
     receiver.behave("/hangs", Behaviour::Hang);
+    // Their last successes are no longer recent.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     for app in apps.iter().rev() {
         publish(app, 8).await;
     }
     receiver.wait("/hangs", 250 + 600, SOON).await;
     publish("quiet", 1).await;
     receiver.wait("/quiet", 1, SOON).await;
+
+    // After some successes it has many attempts at once, which stay open here so that they can be counted.
+    receiver.script("/quiet", vec![Behaviour::Answer(200); 12].into_iter().chain([Behaviour::Hang]));
+    publish("quiet", 40).await;
+    receiver.wait("/quiet", 1 + 12 + 10, SOON).await;
 }
 
 /// A log entry must also be limited by its work: sixteen messages to a hundred endpoints have few bytes.
