@@ -23,11 +23,9 @@ impl KeyWithPolicy<'_> {
 }
 
 impl LimitsView<'_> {
-    /// Returns whether a key can be invoiced. A client's address can't, unless it has an assigned plan, an
-    /// override or credits.
-    fn is_customer(&self, key_with_policy: &KeyWithPolicy<'_>, quota: &Quota) -> Result<bool, RowsError> {
-        Ok(!(quota.accounting.is_address || parse_range(key_with_policy.key).is_some())
-            || quota.accounting.has_credits()
+    /// Returns whether a key has credits, an override or an assigned plan, without which an address isn't invoiced.
+    fn has_terms(&self, key_with_policy: &KeyWithPolicy<'_>, quota: &Quota) -> Result<bool, RowsError> {
+        Ok(quota.accounting.has_credits()
             || key_with_policy.spec().overrides.contains_key(key_with_policy.key)
             || self.assignment(key_with_policy)?.plan.is_some())
     }
@@ -56,8 +54,11 @@ impl LimitsTx<'_> {
         }
         let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
         let keeps_all = !self.view().format()?.supports(Capability::OnlyBilledPeriods);
-        let is_customer = keeps_all || self.view().is_customer(key_with_policy, quota)?;
+        let is_address = !keeps_all && (quota.accounting.is_address || parse_range(key_with_policy.key).is_some());
+        let has_terms = is_address && self.view().has_terms(key_with_policy, quota)?;
         for tally in &mut quota.accounting.tallies {
+            // A final period may have been exported without the address, so new terms don't reach back to it.
+            let is_customer = !is_address || (has_terms && !is_final(tally));
             let is_kept = keep_periods > 0 && (keeps_all || tally.is_billed(is_customer));
             if is_kept && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
                 tally.clamp_start_to_previous_end(

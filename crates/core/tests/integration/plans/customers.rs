@@ -70,6 +70,19 @@ fn an_address_with_a_plan_credits_or_overage_is_a_customer() {
 }
 
 #[test]
+fn a_plan_for_an_address_adds_no_line_to_a_final_period() {
+    let mut shard = Shard::dated(quota_keeping_periods(13, "10/month", &[("pro", "100/month")]));
+    check_key(&mut shard, "192.0.2.1", 1, None);
+    shard.set_date(DATE_MS + 40 * DAY_US / 1_000);
+    assert!(shard.periods_page(JANUARY, None, 99).periods.is_empty());
+    let mut command = assigning(AssignmentUpdate::Set("pro".into()), AssignmentUpdate::Keep);
+    command.changes[0].key = "192.0.2.1".into();
+    shard.apply(command.into());
+    check_key(&mut shard, "192.0.2.1", 1, None);
+    assert!(invoiced(&mut shard).is_empty());
+}
+
+#[test]
 fn a_period_in_which_every_call_was_free_leaves_no_line() {
     for (format, then, lines) in [(Format::NINE, 0, 1), (Format::TEN, 0, 0), (Format::TEN, 1, 1)] {
         let mut shard = Shard::dated_at(format, quota_keeping_periods(13, "10/month", &[]));
