@@ -21,7 +21,7 @@ use crate::{
     command::{Command, EntryBatch, Reply},
     expire::{ExpiryAction, ROWS_MAX, expire},
     faults::{self, Fault},
-    format::Format,
+    format::{Capability, Format},
     idempotency::{DueRecords, RecordTx},
     limits::{AppliedLimitChanges, LimitsState, LimitsTx},
     placement::ShardIdAndCount,
@@ -174,7 +174,15 @@ impl ShardStateMachine {
             Command::ResumeAfterRestore(command) => {
                 Reply::ResumeAfterRestore(command.apply(rows, &mut self.changed_keys)?.map(Box::new))
             }
-            Command::RaiseFormat(command) => Reply::RaiseFormat(self.limits_tx(rows, now).upgrade_format(command)?),
+            Command::RaiseFormat(command) => {
+                let mut tx = self.limits_tx(rows, now);
+                let (before, after) = (tx.view().format()?, tx.upgrade_format(command)?);
+                // An earlier format has only hidden the periods beyond a lowered `keep_periods`.
+                if !before.supports(Capability::PacedClosing) && after.supports(Capability::PacedClosing) {
+                    tx.start_trimming()?;
+                }
+                Reply::RaiseFormat(after)
+            }
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
             Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Assign(command) => Reply::Assign(command.apply(&mut self.limits_tx(rows, now))?),

@@ -4,6 +4,7 @@
 //! `ONCEWARD_WRITE_GOLDEN=1` makes the tests rewrite them.
 
 mod ahead;
+mod backlogs;
 mod bans;
 mod billing;
 mod edits;

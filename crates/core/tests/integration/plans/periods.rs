@@ -138,13 +138,15 @@ fn policies_take_turns_so_a_large_one_delays_no_invoice_of_another() {
 
 #[test]
 fn a_lower_keep_periods_deletes_the_older_periods_now_and_the_others_in_their_time() {
-    for (format, kept, later) in [(Format::NINE, 10, 10), (Format::TEN, 4, 0)] {
+    let (nine, ten) = (Format::NINE, Format::TEN);
+    for (format, upgraded, kept, later) in [(nine, nine, 10, 10), (nine, ten, 4, 0), (ten, ten, 4, 0)] {
         let mut shard = Shard::dated_at(format, quota_keeping_periods(400, "100/day", &[]));
         for _ in 0..10 {
             shard.check(1);
             shard.idle(DAY_US);
         }
         shard.policy("api", quota_keeping_periods(3, "100/day", &[]));
+        shard.apply(RaiseFormat { to: upgraded }.into());
         shard.idle(0);
         assert_eq!(shard.rows_of(Kind::Period), kept, "format {format}");
         shard.idle(45 * DAY_US);
