@@ -46,6 +46,7 @@ pub struct Builder {
     environment: Vec<(u16, String, String)>,
     network: NetworkKind,
     with_gates: bool,
+    has_memory_limit: bool,
     /// The program to run if the nodes have failpoints.
     with_failpoints: Option<PathBuf>,
     /// The nodes that run a program of their own.
@@ -84,6 +85,12 @@ impl Builder {
     /// Enables gates on the nodes, with any port of this machine allowed as an upstream.
     pub fn with_gates(mut self) -> Builder {
         self.with_gates = true;
+        self
+    }
+
+    /// Lets each node allocate only the 1 GiB of the sizing guide. It aborts if it needs more.
+    pub fn with_memory_limit(mut self) -> Builder {
+        self.has_memory_limit = true;
         self
     }
 
@@ -132,9 +139,14 @@ impl Builder {
             if let Some(program) = self.programs.get(&address.id) {
                 node.program(program.clone());
             }
+            let mut prefix = Vec::new();
             if let Some(Network::Namespaces(namespaces)) = &layout.network {
-                node.set_command_prefix(namespaces.prefix(address.id));
+                prefix = namespaces.prefix(address.id);
             }
+            if self.has_memory_limit {
+                prefix.extend(["prlimit".to_owned(), format!("--data={}", 1 << 30)]);
+            }
+            node.set_command_prefix(prefix);
             let mut own = Settings::new(address, &layout.as_seen_by(address.id), &node.data_dir, self.data_shards);
             if self.with_gates {
                 own.set("gates.listen", address.gate.to_string().into());
@@ -166,6 +178,7 @@ impl Cluster {
             environment: Vec::new(),
             network: NetworkKind::Direct,
             with_gates: false,
+            has_memory_limit: false,
             with_failpoints: None,
             programs: BTreeMap::new(),
         }

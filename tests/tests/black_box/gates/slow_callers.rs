@@ -54,7 +54,7 @@ fn unfinished(host: &str, length: usize, missing: usize) -> Vec<u8> {
 }
 
 async fn one_node() -> (GateCluster, TestGate, [SocketAddr; 2]) {
-    let site = GateCluster::start(cluster().nodes(1).data_shards(1)).await;
+    let site = GateCluster::start(cluster().nodes(1).data_shards(1).with_memory_limit()).await;
     let gate = site.gate("shop", json!({"routes": [keyed("/**")]})).await;
     let ports = [&site.cluster.gates()[0].url, &gate.api.url].map(|url| address_of(url));
     (site, gate, ports)
@@ -108,7 +108,7 @@ async fn unfinished_large_bodies_leave_room_for_a_large_one_on_each_port() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_uploads_that_a_gate_forwards_use_up_no_budget() {
-    let builder = cluster().nodes(1).data_shards(1).set("http.max_buffered_bytes", 4 << 20);
+    let builder = cluster().nodes(1).data_shards(1).with_memory_limit().set("http.max_buffered_bytes", 4 << 20);
     let site = GateCluster::start(builder).await;
     let gate = site.gate("files", json!({})).await;
     let (port, upload) = (address_of(&site.cluster.gates()[0].url), unfinished(&gate.host(), 65_000, 100));
@@ -146,7 +146,7 @@ async fn a_head_is_refused_when_it_passes_the_limit_and_not_before() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_connects_beside_silent_callers_and_heads_and_handshakes_are_bounded() {
     let [envoy, tls] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
-    let mut node = onceward_tests::cluster::Cluster::builder().nodes(1).data_shards(1).prepare();
+    let mut node = onceward_tests::cluster::Cluster::builder().nodes(1).data_shards(1).with_memory_limit().prepare();
     issue(node.dir(), 1, &test_ca(), 2_100);
     let pair = json!([{"cert": node.dir().join("1.cert"), "key": node.dir().join("1.key")}]);
     node.set(1, "gates.tls", toml::Value::try_from(pair).unwrap());

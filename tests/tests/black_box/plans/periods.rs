@@ -11,7 +11,7 @@ use crate::{WAIT_MAX, attempts::strict, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_policy_is_closed_before_a_large_one_whose_lag_has_a_metric() {
-    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let cluster = Cluster::builder().nodes(1).data_shards(1).with_memory_limit().start().await;
     let api = cluster.api(1);
     let end = Timestamp::now() + Duration::from_secs(25);
     let anchor = format!("{:.0}", end - Duration::from_secs(86_400));
@@ -30,6 +30,36 @@ async fn a_small_policy_is_closed_before_a_large_one_whose_lag_has_a_metric() {
     assert!(api.metric("onceward_quota_closing_late_seconds").await > 0.0);
     until("all are closed", WAIT_MAX, async || api.metric("onceward_quota_closing_late_seconds").await == 0.0).await;
     assert!(is_final("large/0000").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn periods_that_a_lower_keep_periods_has_dropped_do_not_come_back() {
+    let mut cluster = Cluster::builder().data_shards(1).with_memory_limit().start().await;
+    let api = cluster.api(1);
+    let keep = async |policy, periods: u32| {
+        let quota = json!({ "algorithm": "calendar", "rate": "9/day", "keep_periods": periods });
+        api.put_policy_until_in_force(policy, strict(quota)).await;
+    };
+    let finals = async |policy| {
+        let periods = api.get(&format!("/v1/limits/{policy}/ann/periods")).await.json();
+        periods["data"].as_array().into_iter().flatten().filter(|period| period["final"] == true).count()
+    };
+    let close_a_period = async |policy| {
+        keep(policy, 400).await;
+        let anchor = Timestamp::now() + Duration::from_secs(8) - Duration::from_secs(86_400);
+        assign(&api, policy, "ann", json!({ "anchor": format!("{anchor:.0}") })).await;
+        api.check_items(&[crate::item(policy, "ann", 1)], "enforce").await.expect_status(200);
+        until("the period is final", WAIT_MAX, async || finals(policy).await == 1).await;
+    };
+    close_a_period("lowered").await;
+    keep("lowered", 0).await;
+    // This shows that the shard has had its turn to delete.
+    close_a_period("other").await;
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    keep("lowered", 400).await;
+    assert_eq!((finals("lowered").await, finals("other").await), (0, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

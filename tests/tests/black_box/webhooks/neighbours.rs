@@ -169,7 +169,8 @@ async fn an_account_with_a_hundred_slow_receivers_and_large_messages_delays_no_o
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn receivers_that_begin_to_hang_together_leave_permits_for_a_quiet_one() {
     // No attempt that hangs ends before the test does.
-    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.timeout_ms", 120_000).start().await;
+    let cluster =
+        cluster().nodes(1).data_shards(1).with_memory_limit().set("webhooks.timeout_ms", 120_000).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let apps = Vec::from_iter((0..250).map(|n| format!("app-{n}")));
     for app in apps.iter().map(String::as_str).chain(["quiet"]) {

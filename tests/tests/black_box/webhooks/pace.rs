@@ -71,7 +71,7 @@ async fn message_comes_again_after_the_wait_of_its_429_and_not_by_the_schedule()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_messages_come_again_after_a_kill_but_not_before_their_retry_after() {
-    let mut cluster = cluster().data_shards(1).start().await;
+    let mut cluster = cluster().data_shards(1).with_memory_limit().start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     for (app, wait_s, ordering) in [("patient", "3000", None), ("busy", "2", None), ("ordered", "2", Some("fifo"))] {
         api.create_app(app).await;
