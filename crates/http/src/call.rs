@@ -29,6 +29,7 @@ use tokio::{
 use crate::{
     FrontendState, Operation, RequestBody,
     auth::Caller,
+    body_pace::{BodyPace, TooSlow},
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem, RequestPart},
     snake_case::FieldRenamer,
@@ -311,8 +312,10 @@ pub async fn peek_body(mut body: Body, max: usize, frontend: &FrontendState) -> 
     let (mut start, mut budget_permit, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
     let reading = async {
+        let mut pace = BodyPace::default();
         while start.len() <= max && charge_budget(&frontend.body_budget, &mut budget_permit, start.len()) {
-            let Some(frame) = body.frame().await else { return Ok(true) };
+            let Ok(frame) = pace.next_frame(&mut body, start.len(), frontend).await else { break };
+            let Some(frame) = frame else { return Ok(true) };
             match frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?.into_data() {
                 Ok(data) => start.extend_from_slice(&data),
                 Err(frame) => trailers = Some(frame),
@@ -367,7 +370,14 @@ async fn read_without_timeout(
     if expected > max as u64 {
         return Err(body_too_large_problem(max));
     }
-    while let Some(frame) = body.frame().await {
+    let mut pace = BodyPace::default();
+    let refuse = || {
+        frontend.metrics.refused_bodies.inc();
+        Problem::unavailable("not applied: too many large bodies are in flight on this node")
+    };
+    while let Some(frame) =
+        pace.next_frame(&mut body, first.len() + rest.len(), frontend).await.map_err(|TooSlow| refuse())?
+    {
         let frame = frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
@@ -376,8 +386,7 @@ async fn read_without_timeout(
             return Err(body_too_large_problem(max));
         }
         if !fits(bytes) || !charge_budget(&frontend.body_budget, &mut budget_permit, bytes) {
-            frontend.metrics.refused_bodies.inc();
-            return Err(Problem::unavailable("not applied: too many large bodies are in flight on this node"));
+            return Err(refuse());
         }
         if first.is_empty() && rest.is_empty() {
             first = data;

@@ -156,7 +156,7 @@ impl ConnectionActivity {
 
     pub fn change_unfinished_bytes(&self, before: usize, after: usize) {
         if let Some(slot) = self.slot.as_ref().filter(|_| before != after) {
-            slot.change_unfinished_bytes(before, after);
+            slot.change_unfinished_bytes(before, after, Instant::now());
         }
     }
 

@@ -4,11 +4,11 @@
 //! Before a new connection is rejected, one that waits for its client is evicted: an idle one, or one whose client is
 //! slow to send a request or to read a response. It belongs to the client that has most, who is the same one or has more.
 //! So clients that hoard connections can't evict those of a client with few. In the same way, the client whose unfinished
-//! requests have most bytes loses its oldest ones.
+//! requests have most bytes loses its oldest ones, and slow requests yield before those that have just begun to arrive.
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeSet, HashMap},
     net::IpAddr,
     sync::{
         Arc,
@@ -58,7 +58,9 @@ struct SlotTable {
 #[derive(Default)]
 struct UnfinishedRequests {
     bytes: usize,
-    by_connection: BTreeMap<u64, usize>,
+    /// The bytes of each connection, and since when it has had any.
+    by_connection: HashMap<u64, (usize, Instant)>,
+    by_age: BTreeSet<(Instant, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -150,7 +152,7 @@ impl SlotTable {
     }
 
     fn release_slot(&mut self, client: Client, number: u64) -> Option<Arc<ConnectionActivity>> {
-        self.change_unfinished_bytes(client, number, |_| 0);
+        self.take_unfinished(client, number);
         let connections = self.clients.get_mut(&client)?;
         let activity = connections.remove(&number)?;
         self.count -= 1;
@@ -160,38 +162,49 @@ impl SlotTable {
         Some(activity)
     }
 
-    fn change_unfinished_bytes(&mut self, client: Client, number: u64, change: impl FnOnce(usize) -> usize) {
-        let requests = self.unfinished.entry(client).or_default();
-        let before = requests.by_connection.remove(&number).unwrap_or(0);
-        let after = change(before);
-        requests.by_connection.extend((after > 0).then_some((number, after)));
-        (requests.bytes, self.unfinished_bytes) =
-            (requests.bytes + after - before, self.unfinished_bytes + after - before);
+    /// Stops counting a connection's unfinished bytes. Returns them, and since when it has had any.
+    fn take_unfinished(&mut self, client: Client, number: u64) -> Option<(usize, Instant)> {
+        let requests = self.unfinished.get_mut(&client)?;
+        let (bytes, since) = requests.by_connection.remove(&number)?;
+        requests.by_age.remove(&(since, number));
+        (requests.bytes, self.unfinished_bytes) = (requests.bytes - bytes, self.unfinished_bytes - bytes);
         if requests.bytes == 0 {
             self.unfinished.remove(&client);
         }
+        Some((bytes, since))
+    }
+
+    fn put_unfinished(&mut self, client: Client, number: u64, (bytes, since): (usize, Instant)) {
+        let requests = self.unfinished.entry(client).or_default();
+        requests.by_connection.insert(number, (bytes, since));
+        requests.by_age.insert((since, number));
+        (requests.bytes, self.unfinished_bytes) = (requests.bytes + bytes, self.unfinished_bytes + bytes);
+    }
+
+    /// Returns the oldest unfinished request of the client with most such bytes. Clients with a slow one come first.
+    fn unfinished_to_evict(&self, now: Instant) -> Option<(Client, u64)> {
+        let oldest = self.unfinished.iter().filter_map(|(client, all)| Some((*client, all.bytes, all.by_age.first()?)));
+        let worst = oldest.max_by_key(|(_, bytes, (since, _))| (now - *since >= SLOW_CLIENT_AFTER, *bytes));
+        worst.map(|(client, _, (_, number))| (client, *number))
     }
 }
 
 impl SlotAddress {
     /// Changes the bytes of one unfinished request, and evicts connections until all fit into the budget.
-    pub fn change_unfinished_bytes(&self, before: usize, after: usize) {
+    pub fn change_unfinished_bytes(&self, before: usize, after: usize, now: Instant) {
         let mut held = self.port.held.lock();
         if !held.clients.get(&self.client).is_some_and(|all| all.contains_key(&self.number)) {
             return;
         }
-        held.change_unfinished_bytes(self.client, self.number, |bytes| bytes + after - before);
-        while held.unfinished_bytes > self.port.unfinished_bytes_max
-            && let Some((&client, requests)) = held.unfinished.iter().max_by_key(|(_, requests)| requests.bytes)
-            && let Some(&oldest) = requests.by_connection.keys().next()
-        {
-            held.release_slot(client, oldest).iter().for_each(|activity| activity.evict());
+        let (bytes, since) = held.take_unfinished(self.client, self.number).unwrap_or((0, now));
+        if bytes + after > before {
+            held.put_unfinished(self.client, self.number, (bytes + after - before, since));
         }
-    }
-
-    /// Returns the most that one request counts, so that none is evicted for its size alone.
-    pub fn request_bytes_max(&self) -> usize {
-        self.port.unfinished_bytes_max / 2
+        while held.unfinished_bytes > self.port.unfinished_bytes_max
+            && let Some((client, number)) = held.unfinished_to_evict(now)
+        {
+            held.release_slot(client, number).iter().for_each(|activity| activity.evict());
+        }
     }
 
     pub fn count_stalled_body(&self, is_stalled: bool) {
@@ -290,5 +303,18 @@ mod tests {
         all[2].0.change_unfinished_bytes(40, 0);
         drop(all);
         assert_eq!(slots.port.held.lock().unfinished_bytes, 0);
+    }
+
+    #[test]
+    fn a_stalled_request_yields_before_a_larger_one_that_arrives_on_an_older_connection() {
+        let now = Instant::now();
+        for hosts in [[1, 1, 1], [1, 2, 3]] {
+            let slots = ConnectionLimiter::new(8, 100, Vec::new());
+            let all = hosts.map(|host| slots.try_acquire([192, 0, 2, host].into(), now).expect("there is room"));
+            for (at, bytes, now) in [(2, 30, now), (1, 20, now + SLOW_CLIENT_AFTER), (0, 60, now + SLOW_CLIENT_AFTER)] {
+                all[at].0.slot().expect("it has a slot").change_unfinished_bytes(0, bytes, now);
+            }
+            assert_eq!(all.each_ref().map(is_evicted), [false, false, true], "{hosts:?}");
+        }
     }
 }

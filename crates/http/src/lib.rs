@@ -14,6 +14,7 @@
 
 pub mod audit;
 pub mod auth;
+pub mod body_pace;
 pub mod bounds;
 pub mod call;
 pub mod client;

@@ -74,12 +74,10 @@ impl RequestBody {
         }
     }
 
-    /// A large body counts twice, so that those which wait for their clients leave half of the node's budget for large
-    /// bodies to others.
     fn unfinished_bytes(&self) -> usize {
-        let kept = if IS_BUFFERING.try_get().is_ok() { self.body_bytes } else { 0 };
-        let bytes = UNFINISHED_BYTES_STEP + self.head_bytes + if kept > BODY_BYTES_UNCOUNTED { 2 * kept } else { kept };
-        bytes.min(self.connection.slot().map_or(0, SlotAddress::request_bytes_max))
+        // A larger body counts against the node's budget for large bodies.
+        let is_counted = IS_BUFFERING.try_get().is_ok() && self.body_bytes <= BODY_BYTES_UNCOUNTED;
+        UNFINISHED_BYTES_STEP + self.head_bytes + if is_counted { self.body_bytes } else { 0 }
     }
 
     fn count(&mut self, bytes: usize) {

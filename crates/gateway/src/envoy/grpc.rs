@@ -5,10 +5,10 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Request, response::Response};
 use futures::future::BoxFuture;
-use http_body_util::BodyExt;
 use onceward_http::{
     Listener, RequestBody, RequestHandler,
     auth::Caller,
+    body_pace::{BodyPace, TooSlow},
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX},
     metrics::Metrics,
     problem::{Code, Problem},
@@ -105,14 +105,17 @@ impl EnvoyService {
         mut body: RequestBody,
         permits: &mut Vec<SemaphorePermit<'a>>,
     ) -> Result<Option<Vec<u8>>, Status> {
-        let mut kept = Some(Vec::new());
-        while let Some(frame) = body.frame().await {
+        let (mut kept, mut pace, frontend) = (Some(Vec::new()), BodyPace::default(), &self.services.frontend);
+        let stalled = |TooSlow| Status::unavailable("the message arrives too slowly");
+        while let Some(frame) =
+            pace.next_frame(&mut body, kept.as_ref().map_or(0, Vec::len), frontend).await.map_err(stalled)?
+        {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
             let (Some(bytes), Some(data)) = (&mut kept, frame.data_ref()) else { continue };
             let length = bytes.len() + data.len();
             if length > BODY_BYTES_UNCOUNTED {
                 let fits = length <= EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX;
-                let permit = fits.then(|| self.services.frontend.body_budget.try_acquire_many(data.len() as u32).ok());
+                let permit = fits.then(|| frontend.body_budget.try_acquire_many(data.len() as u32).ok());
                 let Some(permit) = permit.flatten() else {
                     kept = None;
                     permits.clear();

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use onceward_tests::{ports::free_port, process_stats::peak_resident_bytes};
 use serde_json::json;
 use tokio::{
@@ -94,16 +95,40 @@ async fn unfinished_bodies_share_a_budget_and_a_modest_caller_keeps_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unfinished_large_bodies_leave_room_for_a_large_one_on_each_port() {
+async fn large_bodies_that_stall_get_503_until_half_of_the_budget_is_free() {
     let (_site, gate, ports) = one_node().await;
-    let whole = unfinished(&gate.host(), 250_000, 0);
-    let call = async || {
-        assert_eq!(&first_bytes(send_from(4, ports[0], &whole).await).await, b"HTTP/1.1 200");
-        // Blanks aren't JSON, which the API says only once it has read them all.
-        let blanks = unfinished("localhost", 250_000, 0);
-        assert_eq!(&first_bytes(send_from(4, ports[1], &blanks).await).await, b"HTTP/1.1 400");
-    };
-    crowd(600, ports[0], &unfinished(&gate.host(), 200_000, 100), call).await;
+    let hosts = [&gate.host(), "localhost"];
+    let mut answers = FuturesUnordered::new();
+    // Together they just fit into the budget.
+    for (port, host) in ports.into_iter().zip(hosts) {
+        answers
+            .extend(crowd(33, port, &unfinished(host, 1_014_000, 100), async || ()).await.into_iter().map(first_bytes));
+    }
+    for _ in 0..33 {
+        assert_eq!(&answers.next().await.unwrap(), b"HTTP/1.1 503");
+    }
+    // Blanks aren't JSON, which the API says only once it has read them all.
+    for ((port, host), status) in ports.into_iter().zip(hosts).zip([b"HTTP/1.1 200", b"HTTP/1.1 400"]) {
+        assert_eq!(&first_bytes(send_from(4, port, &unfinished(host, 1_000_000, 0)).await).await, status);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_bodies_that_keep_arriving_may_use_the_whole_budget() {
+    let (_site, gate, ports) = one_node().await;
+    let mut uploads = Vec::new();
+    for key in 0..60 {
+        let head = String::from_utf8(unfinished(&gate.host(), 1_000_000, 1_000_000)).unwrap();
+        uploads.push(send_from(2, ports[0], head.replace("key: k", &format!("key: k{key}")).as_bytes()).await);
+    }
+    for _ in 0..4 {
+        for upload in &mut uploads {
+            upload.write_all(&vec![b' '; 250_000]).await.unwrap();
+        }
+    }
+    for upload in uploads {
+        assert_eq!(&first_bytes(upload).await, b"HTTP/1.1 200");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
