@@ -56,9 +56,6 @@ pub const READ_BYTES_MAX: usize = 16 * 1024 - 1;
 pub const SLOW_CLIENT_AFTER: Duration = Duration::from_secs(1);
 /// What an unfinished body counts for its handler's state, and the step in which heads are counted.
 pub const UNFINISHED_BYTES_STEP: usize = 4 * 1024;
-/// A large body has stalled if it grows by less than its size divided by this in [`SLOW_CLIENT_AFTER`]. A steady one that
-/// can arrive within [`BODY_READ_TIMEOUT`] is faster.
-pub const BODY_GROWTH_DIVISOR: usize = 16;
 /// The memory of a decoded header, beside its name and value.
 pub const HEADER_OVERHEAD_BYTES: usize = 80;
 

@@ -28,8 +28,8 @@ use tokio::{
 
 use crate::{
     FrontendState, Operation, RequestBody,
+    arriving_bodies::{BodyReservation, charge_budget},
     auth::Caller,
-    body_pace::{BodyPace, TooSlow},
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem, RequestPart},
     snake_case::FieldRenamer,
@@ -54,6 +54,10 @@ pub struct RequestContext {
 }
 
 impl RequestContext {
+    pub fn reserve_body(&self) -> BodyReservation<'_> {
+        BodyReservation::new(&self.frontend, self.client)
+    }
+
     fn body_bytes_max(&self) -> usize {
         let operation = self.operation.get().expect("set when the request was routed");
         let settings = &self.frontend.settings;
@@ -157,9 +161,9 @@ impl<S: Send + Sync> FromRequest<S> for BudgetedBody {
 }
 
 /// Checks the body of an operation that takes none. SDKs send nothing, `null` or `{}`, with any content type.
-pub(crate) async fn require_no_fields(body: Body, frontend: &FrontendState) -> Result<(), Problem> {
+pub(crate) async fn require_no_fields(body: Body, reservation: BodyReservation<'_>) -> Result<(), Problem> {
     const BYTES_MAX: usize = 4_096;
-    let body = read_body_bytes(body, BYTES_MAX, frontend).await?;
+    let body = read_body_bytes(body, BYTES_MAX, reservation).await?;
     if body.trim_ascii().is_empty() || serde_json::from_slice::<Option<BTreeMap<String, ()>>>(&body).is_ok() {
         return Ok(());
     }
@@ -205,7 +209,7 @@ async fn read_json(
     require_uncompressed(request.headers())?;
     let (mut head, body) = request.into_parts();
     let renaming = head.extensions.remove::<FieldRenamer>();
-    let mut body = read_budgeted_body(body, context.body_bytes_max(), &context.frontend).await?;
+    let mut body = read_budgeted_body(body, context.body_bytes_max(), context.reserve_body()).await?;
     reject_byte_order_mark(&body.bytes)?;
     if let Some(renaming) = renaming {
         let json_bytes = json_bytes(&body.bytes);
@@ -224,7 +228,7 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
         require_uncompressed(request.headers())?;
         let context = request_context(request.extensions());
         let max = context.body_bytes_max();
-        let body = read_body_bytes(request.into_body(), max, &context.frontend).await?;
+        let body = read_body_bytes(request.into_body(), max, context.reserve_body()).await?;
         let text = str::from_utf8(&body).map_err(|_| Problem::invalid("the body must be text in UTF-8"))?;
         Ok(TextBody(text.to_owned()))
     }
@@ -277,8 +281,8 @@ fn reject_byte_order_mark(body: &[u8]) -> Result<(), Problem> {
 }
 
 /// Reads a body of any type, up to `max` bytes. A large one counts against the node's budget until it is dropped.
-pub async fn read_body_bytes(body: Body, max: usize, frontend: &FrontendState) -> Result<Bytes, Problem> {
-    Ok(read_budgeted_body(body, max, frontend).await?.into_bytes())
+pub async fn read_body_bytes(body: Body, max: usize, reservation: BodyReservation<'_>) -> Result<Bytes, Problem> {
+    Ok(read_budgeted_body(body, max, reservation).await?.into_bytes())
 }
 
 /// Like [`read_body_bytes`], but also charges a large body to the semaphore `share`, so that its sender can't use up the
@@ -286,11 +290,11 @@ pub async fn read_body_bytes(body: Body, max: usize, frontend: &FrontendState) -
 pub async fn read_with_sender_budget(
     body: Body,
     max: usize,
-    frontend: &FrontendState,
+    reservation: BodyReservation<'_>,
     share: &Arc<Semaphore>,
 ) -> Result<Bytes, Problem> {
     let mut budget_permit = None;
-    let bytes = read_with_timeout(body, max, frontend, |bytes| charge_budget(share, &mut budget_permit, bytes))
+    let bytes = read_with_timeout(body, max, reservation, |bytes| charge_budget(share, &mut budget_permit, bytes))
         .await?
         .into_bytes();
     Ok(match budget_permit {
@@ -308,14 +312,16 @@ pub struct PeekedBody {
 
 /// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
 /// slowly.
-pub async fn peek_body(mut body: Body, max: usize, frontend: &FrontendState) -> Result<PeekedBody, Problem> {
-    let (mut start, mut budget_permit, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
+pub async fn peek_body(
+    mut body: Body,
+    max: usize,
+    mut reservation: BodyReservation<'_>,
+) -> Result<PeekedBody, Problem> {
+    let (mut start, mut trailers, size) = (BytesMut::new(), None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
     let reading = async {
-        let mut pace = BodyPace::default();
-        while start.len() <= max && charge_budget(&frontend.body_budget, &mut budget_permit, start.len()) {
-            let Ok(frame) = pace.next_frame(&mut body, start.len(), frontend).await else { break };
-            let Some(frame) = frame else { return Ok(true) };
+        while start.len() <= max && reservation.grow(start.len()).await {
+            let Some(frame) = reservation.next_frame(&mut body).await? else { return Ok(true) };
             match frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?.into_data() {
                 Ok(data) => start.extend_from_slice(&data),
                 Err(frame) => trailers = Some(frame),
@@ -326,7 +332,7 @@ pub async fn peek_body(mut body: Body, max: usize, frontend: &FrontendState) -> 
     // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
     let is_complete = timeout(wait, RequestBody::buffering(reading)).await.unwrap_or(Ok(false))?;
-    let start = BudgetedBody { bytes: start.freeze(), budget_permit }.into_bytes();
+    let start = BudgetedBody { bytes: start.freeze(), budget_permit: reservation.into_permit() }.into_bytes();
     if is_complete && trailers.is_none() {
         return Ok(PeekedBody { body: start.clone().into(), start, is_complete });
     }
@@ -335,18 +341,18 @@ pub async fn peek_body(mut body: Body, max: usize, frontend: &FrontendState) -> 
 }
 
 /// Reads a body of at most `max` bytes.
-async fn read_budgeted_body(body: Body, max: usize, frontend: &FrontendState) -> Result<BudgetedBody, Problem> {
-    read_with_timeout(body, max, frontend, |_| true).await
+async fn read_budgeted_body(body: Body, max: usize, reservation: BodyReservation<'_>) -> Result<BudgetedBody, Problem> {
+    read_with_timeout(body, max, reservation, |_| true).await
 }
 
 /// Reads a body with a timeout. `fits` is called with each size that the body grows to, and can reject it.
 async fn read_with_timeout(
     body: Body,
     max: usize,
-    frontend: &FrontendState,
+    reservation: BodyReservation<'_>,
     fits: impl FnMut(usize) -> bool,
 ) -> Result<BudgetedBody, Problem> {
-    let mut reading = pin!(RequestBody::buffering(read_without_timeout(body, max, frontend, fits)));
+    let mut reading = pin!(RequestBody::buffering(read_without_timeout(body, max, reservation, fits)));
     // A small body arrives together with its head, so it needs no timer.
     if let Some(read) = reading.as_mut().now_or_never() {
         return read;
@@ -360,24 +366,16 @@ async fn read_with_timeout(
 async fn read_without_timeout(
     mut body: Body,
     max: usize,
-    frontend: &FrontendState,
+    mut reservation: BodyReservation<'_>,
     mut fits: impl FnMut(usize) -> bool,
 ) -> Result<BudgetedBody, Problem> {
     let mut first = Bytes::new();
     let mut rest = Vec::new();
-    let mut budget_permit = None;
     let expected = body.size_hint().lower();
     if expected > max as u64 {
         return Err(body_too_large_problem(max));
     }
-    let mut pace = BodyPace::default();
-    let refuse = || {
-        frontend.metrics.refused_bodies.inc();
-        Problem::unavailable("not applied: too many large bodies are in flight on this node")
-    };
-    while let Some(frame) =
-        pace.next_frame(&mut body, first.len() + rest.len(), frontend).await.map_err(|TooSlow| refuse())?
-    {
+    while let Some(frame) = reservation.next_frame(&mut body).await? {
         let frame = frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
@@ -385,8 +383,8 @@ async fn read_without_timeout(
         if bytes > max {
             return Err(body_too_large_problem(max));
         }
-        if !fits(bytes) || !charge_budget(&frontend.body_budget, &mut budget_permit, bytes) {
-            return Err(refuse());
+        if !fits(bytes) || !reservation.grow(bytes).await {
+            return Err(reservation.refuse());
         }
         if first.is_empty() && rest.is_empty() {
             first = data;
@@ -401,7 +399,7 @@ async fn read_without_timeout(
         }
     }
     let bytes = if rest.is_empty() { first } else { rest.into() };
-    Ok(BudgetedBody { bytes, budget_permit })
+    Ok(BudgetedBody { bytes, budget_permit: reservation.into_permit() })
 }
 
 fn body_too_large_problem(max: usize) -> Problem {
@@ -422,21 +420,6 @@ impl<R> AsRef<[u8]> for BytesWithPermit<R> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
-}
-
-/// Grows `budget_permit` to cover a body of `bytes`. Returns false if the budget is exhausted.
-fn charge_budget(budget: &Arc<Semaphore>, budget_permit: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
-    if bytes <= BODY_BYTES_UNCOUNTED {
-        return true;
-    }
-    let more = bytes - budget_permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-    let more = u32::try_from(more).expect("settings bound bodies to a few megabytes");
-    let Ok(permit) = budget.clone().try_acquire_many_owned(more) else { return false };
-    match budget_permit {
-        Some(budget_permit) => budget_permit.merge(permit),
-        None => *budget_permit = Some(permit),
-    }
-    true
 }
 
 /// The decoded parameters of the path.

@@ -4,7 +4,7 @@
 //! Before a new connection is rejected, one that waits for its client is evicted: an idle one, or one whose client is
 //! slow to send a request or to read a response. It belongs to the client that has most, who is the same one or has more.
 //! So clients that hoard connections can't evict those of a client with few. In the same way, the client whose unfinished
-//! requests have most bytes loses its oldest ones, and slow requests yield before those that have just begun to arrive.
+//! requests have most bytes loses its oldest ones.
 
 use std::{
     cmp::Reverse,
@@ -21,7 +21,7 @@ use onceward_dispatch::Cidr;
 use parking_lot::Mutex;
 
 use crate::{
-    bounds::SLOW_CLIENT_AFTER,
+    bounds::{BODY_BYTES_UNCOUNTED, SLOW_CLIENT_AFTER},
     client::{client_network, is_trusted_proxy},
     connection_activity::{ClientWait, ConnectionActivity},
     problem::Problem,
@@ -181,10 +181,13 @@ impl SlotTable {
         (requests.bytes, self.unfinished_bytes) = (requests.bytes + bytes, self.unfinished_bytes + bytes);
     }
 
-    /// Returns the oldest unfinished request of the client with most such bytes. Clients with a slow one come first.
+    /// Returns the oldest unfinished request of the client with most such bytes. A client that has no more
+    /// than one request's worth is passed over until that is slow.
     fn unfinished_to_evict(&self, now: Instant) -> Option<(Client, u64)> {
         let oldest = self.unfinished.iter().filter_map(|(client, all)| Some((*client, all.bytes, all.by_age.first()?)));
-        let worst = oldest.max_by_key(|(_, bytes, (since, _))| (now - *since >= SLOW_CLIENT_AFTER, *bytes));
+        let worst = oldest.max_by_key(|(_, bytes, (since, _))| {
+            (*bytes > 2 * BODY_BYTES_UNCOUNTED || now - *since >= SLOW_CLIENT_AFTER, *bytes)
+        });
         worst.map(|(client, _, (_, number))| (client, *number))
     }
 }
@@ -303,6 +306,19 @@ mod tests {
         all[2].0.change_unfinished_bytes(40, 0);
         drop(all);
         assert_eq!(slots.port.held.lock().unfinished_bytes, 0);
+    }
+
+    #[test]
+    fn a_burst_of_one_client_evicts_no_slow_request_of_another() {
+        let (slots, now) = (ConnectionLimiter::new(8, 150_000, Vec::new()), Instant::now());
+        let later = now + SLOW_CLIENT_AFTER;
+        let all =
+            [(1, 5_000, now), (2, 60_000, later), (2, 60_000, later), (2, 60_000, later)].map(|(host, bytes, now)| {
+                let slot = slots.try_acquire([192, 0, 2, host].into(), now).expect("there is room");
+                slot.0.slot().expect("it has a slot").change_unfinished_bytes(0, bytes, now);
+                slot
+            });
+        assert_eq!(all.each_ref().map(is_evicted), [false, true, false, false]);
     }
 
     #[test]

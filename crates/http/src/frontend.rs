@@ -7,7 +7,10 @@ use onceward_shard::NodeService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::{audit::AuditRecorder, auth::Authenticator, metrics::Metrics, sampling::TraceSampler};
+use crate::{
+    arriving_bodies::ArrivingBodies, audit::AuditRecorder, auth::Authenticator, metrics::Metrics,
+    sampling::TraceSampler,
+};
 
 /// An operation's method, its path, and the first line of its OpenAPI description.
 pub type OperationSummary = (&'static str, &'static str, &'static str);
@@ -23,6 +26,7 @@ pub struct FrontendState {
     pub sampling: TraceSampler,
     /// The memory budget for large bodies, with one permit per free byte.
     pub body_budget: Arc<Semaphore>,
+    pub(crate) arriving_bodies: Arc<ArrivingBodies>,
     /// Cancelled when the node begins to shut down. From then on, `/readyz` responds with 503.
     pub stopping: CancellationToken,
     pub(crate) recorder: AuditRecorder,
@@ -41,6 +45,7 @@ impl FrontendState {
             metrics: Metrics::default(),
             sampling: TraceSampler::new(settings),
             body_budget: Arc::new(Semaphore::new(settings.http.max_buffered_bytes as usize)),
+            arriving_bodies: Arc::default(),
             stopping: CancellationToken::new(),
             recorder: AuditRecorder::new(service.clone()),
             service,

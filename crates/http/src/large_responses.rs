@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{FrontendState, bounds::BODY_BYTES_UNCOUNTED, call::attach_permit};
+use crate::{FrontendState, arriving_bodies::ArrivingBodies, bounds::BODY_BYTES_UNCOUNTED, call::attach_permit};
 
 pub fn is_large(response: &Response) -> bool {
     response.body().size_hint().lower() > BODY_BYTES_UNCOUNTED as u64
@@ -22,6 +22,7 @@ pub fn is_large(response: &Response) -> bool {
 #[derive(Clone)]
 pub struct LargeResponseBudget {
     budget: Arc<Semaphore>,
+    arriving: Arc<ArrivingBodies>,
     bytes_max: u32,
     /// Limits the total size of the responses that wait for the budget, because they are in memory too.
     waiting: Arc<Semaphore>,
@@ -31,7 +32,12 @@ impl LargeResponseBudget {
     pub fn new(frontend: &FrontendState) -> LargeResponseBudget {
         let bytes_max = frontend.settings.max_buffered_bytes;
         let waiting = Arc::new(Semaphore::new(bytes_max as usize / 2));
-        LargeResponseBudget { budget: frontend.body_budget.clone(), bytes_max, waiting }
+        LargeResponseBudget {
+            budget: frontend.body_budget.clone(),
+            arriving: frontend.arriving_bodies.clone(),
+            bytes_max,
+            waiting,
+        }
     }
 
     /// Charges the response to the budget, and waits for free capacity until `until`. Returns `None` if there is none.
@@ -41,6 +47,7 @@ impl LargeResponseBudget {
             return Some(attach_permit_to_response(response, permit).await);
         }
         let _waiting_permit = self.waiting.try_acquire_many(bytes).ok()?;
+        self.arriving.make_room(None, bytes as usize);
         let permit = timeout_at(until, self.budget.clone().acquire_many_owned(bytes)).await.ok()?.ok()?;
         Some(attach_permit_to_response(response, permit).await)
     }

@@ -12,9 +12,9 @@
 //! - [`problem`], [`svix`]: errors, in our format and in Svix's
 //! - [`openapi`], [`metrics`]: the API description and the Prometheus metrics
 
+pub mod arriving_bodies;
 pub mod audit;
 pub mod auth;
-pub mod body_pace;
 pub mod bounds;
 pub mod call;
 pub mod client;

@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use utoipa::{Modify, openapi::OpenApi};
 
 use crate::{
+    arriving_bodies::BodyReservation,
     audit::{self, AuditMode},
     auth::{self, AccessRequirement, Caller},
     call::{Deadline, RequestContext, request_context, require_no_fields},
@@ -239,10 +240,10 @@ impl Route {
         let Operation { method, path, body_bytes_max, .. } = self.operation;
         // HTTP gives the body of a GET no meaning, and some wrappers send one with every call.
         if body_bytes_max == 0 && method != "GET" && !request.body().is_end_stream() && svix::is_webhooks_path(path) {
-            let (handler, frontend, (head, body)) =
-                (self.handler.clone(), context.frontend.clone(), request.into_parts());
+            let (handler, frontend, client, (head, body)) =
+                (self.handler.clone(), context.frontend.clone(), context.client, request.into_parts());
             return Box::pin(async move {
-                match require_no_fields(body, &frontend).await {
+                match require_no_fields(body, BodyReservation::new(&frontend, client)).await {
                     Ok(()) => handler(Request::from_parts(head, Body::empty())).await,
                     Err(problem) => problem.into_response(),
                 }

@@ -10,6 +10,7 @@ use onceward_core::{
     system::Gate,
 };
 use onceward_http::{
+    arriving_bodies::BodyReservation,
     bounds::DEADLINE_MS_MAX,
     client::client_network,
     problem::{Code, Problem},
@@ -52,6 +53,10 @@ impl onceward_core::gates::ShadowLookup for Gateway {
 }
 
 impl<'v> RequestContext<'v> {
+    pub fn reserve_body(&self) -> BodyReservation<'v> {
+        BodyReservation::new(&self.gateway.services.frontend, self.sender.client)
+    }
+
     pub fn match_route(&self) -> Result<RouteMatch<'v, 'v>, Problem> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find = |method| {

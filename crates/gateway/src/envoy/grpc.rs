@@ -5,10 +5,11 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Request, response::Response};
 use futures::future::BoxFuture;
+use http_body_util::BodyExt;
 use onceward_http::{
     Listener, RequestBody, RequestHandler,
+    arriving_bodies::BodyReservation,
     auth::Caller,
-    body_pace::{BodyPace, TooSlow},
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX},
     metrics::Metrics,
     problem::{Code, Problem},
@@ -17,7 +18,7 @@ use onceward_services::Services;
 use onceward_settings::Permission;
 use onceward_tasks::abort_on_panic;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinHandle,
     time::{Instant, timeout},
 };
@@ -86,9 +87,9 @@ impl EnvoyService {
         let caller = self.services.frontend.authenticator.identify(request.headers(), peer).map_err(status_of)?;
         caller.check_permission(Permission::Limits).map_err(status_of)?;
         let (mut head, body) = request.into_parts();
-        let mut permits = Vec::new();
-        let read = timeout(BODY_READ_TIMEOUT, RequestBody::buffering(self.read_body(body, &mut permits))).await;
-        let read = read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??;
+        let read = timeout(BODY_READ_TIMEOUT, RequestBody::buffering(self.read_body(body, peer))).await;
+        let (read, _permit) =
+            read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??.unzip();
         let slot = self.in_flight.try_acquire();
         if slot.is_err() {
             self.services.frontend.metrics.refused_in_flight.inc();
@@ -98,34 +99,25 @@ impl EnvoyService {
         Ok(call_grpc_service(self.limits.clone(), Request::from_parts(head, body)).await)
     }
 
-    /// Reads a whole body. Returns `None` if it is too large, or if the node's budget for buffered bodies is used up.
-    /// `permits` receives the body's share of that budget.
-    async fn read_body<'a>(
-        &'a self,
+    /// Reads a whole body, and returns it with its share of the node's budget for large bodies. Returns `None` if it is
+    /// too large, or if that budget is used up.
+    async fn read_body(
+        &self,
         mut body: RequestBody,
-        permits: &mut Vec<SemaphorePermit<'a>>,
-    ) -> Result<Option<Vec<u8>>, Status> {
-        let (mut kept, mut pace, frontend) = (Some(Vec::new()), BodyPace::default(), &self.services.frontend);
-        let stalled = |TooSlow| Status::unavailable("the message arrives too slowly");
-        while let Some(frame) =
-            pace.next_frame(&mut body, kept.as_ref().map_or(0, Vec::len), frontend).await.map_err(stalled)?
-        {
-            let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
-            let (Some(bytes), Some(data)) = (&mut kept, frame.data_ref()) else { continue };
+        peer: IpAddr,
+    ) -> Result<Option<(Vec<u8>, Option<OwnedSemaphorePermit>)>, Status> {
+        let (mut bytes, mut reservation) = (Vec::new(), BodyReservation::new(&self.services.frontend, peer));
+        while let Some(frame) = reservation.next_frame(&mut body).await.map_err(status_of)? {
+            let Ok(data) = frame.map_err(|error| Status::cancelled(error.to_string()))?.into_data() else { continue };
             let length = bytes.len() + data.len();
-            if length > BODY_BYTES_UNCOUNTED {
-                let fits = length <= EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX;
-                let permit = fits.then(|| frontend.body_budget.try_acquire_many(data.len() as u32).ok());
-                let Some(permit) = permit.flatten() else {
-                    kept = None;
-                    permits.clear();
-                    continue;
-                };
-                permits.push(permit);
+            if length > EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX || !reservation.grow(length).await {
+                drop((bytes, reservation));
+                while body.frame().await.transpose().map_err(|error| Status::cancelled(error.to_string()))?.is_some() {}
+                return Ok(None);
             }
-            bytes.extend_from_slice(data);
+            bytes.extend_from_slice(&data);
         }
-        Ok(kept)
+        Ok(Some((bytes, reservation.into_permit())))
     }
 
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the

@@ -360,7 +360,7 @@ impl ProxyState {
         matched: &mut RouteMatch<'_, '_>,
         mut body: Body,
     ) -> Result<(Body, Option<Bytes>, Option<StreamedFieldChecker>), Problem> {
-        let (frontend, headers) = (&self.gateway.services.frontend, &context.head.headers);
+        let headers = &context.head.headers;
         let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
         let reads_method = context.reads_method_field(matched);
         context.apply_method_field(matched, &[])?;
@@ -372,11 +372,13 @@ impl ProxyState {
         };
         let mut late = None;
         if matched.reads_whole_body() {
-            let whole = read_body_bytes(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
+            let whole = read_body_bytes(body, bytes_max, context.reserve_body())
+                .await
+                .map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
         } else if has_fields || matched.reads_body() {
             let PeekedBody { body: rest, start, is_complete: is_whole } =
-                Box::pin(peek_body(body, bytes_max, frontend)).await?;
+                Box::pin(peek_body(body, bytes_max, context.reserve_body())).await?;
             body = rest;
             if is_whole {
                 read = Some(start);
@@ -400,7 +402,7 @@ impl ProxyState {
         if matched.shadows_read_body() && matched.early_fields.is_none() && require_uncompressed(headers).is_ok() {
             if read.is_none() {
                 let PeekedBody { body: rest, start, is_complete: is_whole } =
-                    Box::pin(peek_body(body, bytes_max, frontend)).await?;
+                    Box::pin(peek_body(body, bytes_max, context.reserve_body())).await?;
                 (body, read) = (rest, is_whole.then_some(start));
             }
             matched.has_body_for_shadows = read.is_some();
@@ -418,8 +420,7 @@ impl ProxyState {
             &RequestContext { gate, head, sender, .. },
             AdmittedRequest { request_id, account, mut body, read, mut lease_guard, refusal },
         ) = (context, admitted);
-        let (frontend, body_bytes_max) =
-            (&self.gateway.services.frontend, self.gateway.settings.max_body_bytes as usize);
+        let body_bytes_max = self.gateway.settings.max_body_bytes as usize;
         let target = self.gateway.upstream_target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
         let read_headers = Vec::from_iter(matched.header_names_read().chain(key_header.as_deref()));
@@ -452,7 +453,7 @@ impl ProxyState {
             idempotency::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {
                 Some(read) if read.len() <= body_bytes_max => read,
-                _ => read_body_bytes(body, body_bytes_max, frontend).await.map_err(blame)?,
+                _ => read_body_bytes(body, body_bytes_max, context.reserve_body()).await.map_err(blame)?,
             };
             let request = BufferedRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
             let request = IdempotentRequest {
@@ -473,7 +474,9 @@ impl ProxyState {
         }
         if let Some(asked) = lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
-                true => asked.edit_buffered(read_body_bytes(body, body_bytes_max, frontend).await?).into(),
+                true => {
+                    asked.edit_buffered(read_body_bytes(body, body_bytes_max, context.reserve_body()).await?).into()
+                }
                 false => {
                     let length = headers.remove(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
                     asked.edit_streaming(body, length)

@@ -360,26 +360,27 @@ fn complete(text_bytes: usize) -> String {
 #[tokio::test]
 async fn large_bodies_beyond_their_budget_are_503_and_small_ones_pass() {
     let server = serve(|settings| settings.http.max_buffered_bytes = 300_000).await;
-    let mut slow = server.connect().await;
-    let request = complete(200_000);
-    let (most, last) = request.split_at(request.len() - 10);
-    slow.write_all(most.as_bytes()).await.unwrap();
     let budget = &server.api.frontends.frontend.body_budget;
-    let buffered = async {
-        while budget.available_permits() > 110_000 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(WAIT_MAX, buffered).await.expect("what came in is counted");
-
+    let in_use = budget.try_acquire_many(200_000).unwrap();
     let refused = server.exchange(complete(200_000).as_bytes()).await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("retry-after: 1"), "{refused}");
     assert!(refused.contains("\"code\":\"unavailable\"") && refused.contains("not applied"), "{refused}");
     assert!(server.exchange(complete(60_000).as_bytes()).await.starts_with("HTTP/1.1 200"));
     assert!(server.exchange(check("connection: close\r\n").as_bytes()).await.starts_with("HTTP/1.1 200"));
 
-    slow.write_all(last.as_bytes()).await.unwrap();
-    assert!(read_to_end(&mut slow).await.starts_with("HTTP/1.1 200"));
+    drop(in_use);
+    let (mut stalled, request) = (server.connect().await, complete(200_000));
+    let most = &request[..request.len() - 10];
+    stalled.write_all(most.as_bytes()).await.unwrap();
+    let buffered = async {
+        while budget.available_permits() > 100_000 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(WAIT_MAX, buffered).await.expect("what came in is counted");
+    tokio::time::sleep(onceward_http::bounds::SLOW_CLIENT_AFTER).await;
+    assert!(server.exchange(request.as_bytes()).await.starts_with("HTTP/1.1 200"));
+    assert!(read_to_end(&mut stalled).await.starts_with("HTTP/1.1 503"));
     // The budget is also released when a client disconnects mid-request.
     let mut broken = server.connect().await;
     broken.write_all(most.as_bytes()).await.unwrap();

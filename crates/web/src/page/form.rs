@@ -34,7 +34,7 @@ impl<S: Send + Sync> FromRequest<S> for Form {
 impl Form {
     pub async fn read(request: Request, bytes_max: usize) -> Result<Form, Problem> {
         let context = request_context(request.extensions());
-        let body = read_body_bytes(request.into_body(), bytes_max, &context.frontend).await?;
+        let body = read_body_bytes(request.into_body(), bytes_max, context.reserve_body()).await?;
         let fields = |text: &[u8]| form_urlencoded::parse(text).into_owned().collect::<Vec<_>>();
         let decoded = |(name, value): (String, String)| match name == ENCODED_FIELD {
             true => fields(value.as_bytes()),

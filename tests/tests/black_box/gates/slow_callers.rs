@@ -1,6 +1,6 @@
 //! Callers that never finish their requests shut out nobody, and fit into the memory of the sizing guide.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use onceward_tests::{ports::free_port, process_stats::peak_resident_bytes};
@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -95,16 +95,16 @@ async fn unfinished_bodies_share_a_budget_and_a_modest_caller_keeps_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_bodies_that_stall_get_503_until_half_of_the_budget_is_free() {
+async fn unfinished_large_bodies_on_both_ports_yield_to_a_modest_caller_with_503() {
     let (_site, gate, ports) = one_node().await;
     let hosts = [&gate.host(), "localhost"];
     let mut answers = FuturesUnordered::new();
-    // Together they just fit into the budget.
+    // The budget has room for 66 of them.
     for (port, host) in ports.into_iter().zip(hosts) {
-        answers
-            .extend(crowd(33, port, &unfinished(host, 1_014_000, 100), async || ()).await.into_iter().map(first_bytes));
+        let crowd = crowd(34, port, &unfinished(host, 1_014_000, 100), async || ()).await;
+        answers.extend(crowd.into_iter().map(first_bytes));
     }
-    for _ in 0..33 {
+    for _ in 0..2 {
         assert_eq!(&answers.next().await.unwrap(), b"HTTP/1.1 503");
     }
     // Blanks aren't JSON, which the API says only once it has read them all.
@@ -114,17 +114,18 @@ async fn large_bodies_that_stall_get_503_until_half_of_the_budget_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_bodies_that_keep_arriving_may_use_the_whole_budget() {
+async fn large_bodies_that_pause_may_use_the_whole_budget() {
     let (_site, gate, ports) = one_node().await;
     let mut uploads = Vec::new();
     for key in 0..60 {
         let head = String::from_utf8(unfinished(&gate.host(), 1_000_000, 1_000_000)).unwrap();
         uploads.push(send_from(2, ports[0], head.replace("key: k", &format!("key: k{key}")).as_bytes()).await);
     }
-    for _ in 0..4 {
+    for pause_ms in [0, 0, 2_200, 0] {
         for upload in &mut uploads {
             upload.write_all(&vec![b' '; 250_000]).await.unwrap();
         }
+        sleep(Duration::from_millis(pause_ms)).await;
     }
     for upload in uploads {
         assert_eq!(&first_bytes(upload).await, b"HTTP/1.1 200");

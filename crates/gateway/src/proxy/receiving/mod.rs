@@ -198,7 +198,7 @@ impl IncomingWebhook<'_> {
             None => scheme.parse_signature_headers(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
-        let read = |bytes_max| read_with_sender_budget(body, bytes_max, &gateway.services.frontend, &local.buffered);
+        let read = |bytes_max| read_with_sender_budget(body, bytes_max, self.context.reserve_body(), &local.buffered);
         let (proof, body) = match proof {
             Ok(proof) => (proof, read(RECEIVED_BYTES_MAX).await?),
             Err(wrong) => {
