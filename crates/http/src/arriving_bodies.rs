@@ -1,11 +1,16 @@
 //! Shares the node's budget for large bodies among the clients that are still sending one.
 //!
-//! While the budget has room, a body may arrive at any pace. Before a request is rejected for lack of room, other bodies
-//! yield as [connections](crate::connection_slots) do: those of the client that has most, if they are slow or it has far
-//! more. Their requests get 503.
+//! While the budget has room, a body may arrive at any pace. When one needs more than is left, others yield, in this order:
+//!
+//! 1. those that have stalled;
+//! 2. those of a client that has far more, so that no client can take the whole budget;
+//! 3. younger ones of clients that have no fewer, so that the oldest still finish during an overload.
+//!
+//! If that isn't enough, the body itself yields.
 
-use std::{cmp::Reverse, collections::HashMap, net::IpAddr, sync::Arc};
+use std::{cmp::Reverse, collections::HashMap, mem, net::IpAddr, sync::Arc};
 
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
@@ -17,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     FrontendState,
-    bounds::{BODY_BYTES_UNCOUNTED, SLOW_CLIENT_AFTER},
+    bounds::{BODY_BYTES_UNCOUNTED, SLOW_CLIENT_AFTER, UNFINISHED_BYTES_STEP},
+    call::{BudgetedBody, attach_permit},
     client::client_network,
     problem::Problem,
 };
@@ -34,24 +40,34 @@ struct BodyTable {
 struct ArrivingBody {
     client: IpAddr,
     bytes: usize,
-    /// When its size last passed a multiple of [`BODY_BYTES_UNCOUNTED`].
+    /// The smaller budget that it also counts against, if any.
+    share: Option<Arc<Semaphore>>,
+    /// When its size last passed a multiple of [`UNFINISHED_BYTES_STEP`].
     grew_at: Instant,
     evicted: CancellationToken,
 }
 
 impl ArrivingBodies {
-    /// Evicts bodies that hold at least `bytes`, for the body with the number `needy` or for a response. If not enough
-    /// of them must yield, it evicts none and returns false.
-    pub fn make_room(&self, needy: Option<u64>, bytes: usize) -> bool {
+    /// Evicts bodies that hold at least `bytes` of the node's budget or of `share`, for the body with the number `needy`
+    /// or for a response. If not enough of them must yield, it evicts none and returns false.
+    pub fn make_room(&self, needy: Option<u64>, bytes: usize, share: Option<&Arc<Semaphore>>) -> bool {
         let (bodies, now, mut counts) = (&mut self.0.lock().bodies, Instant::now(), HashMap::<IpAddr, usize>::new());
         bodies.values().for_each(|body| *counts.entry(body.client).or_default() += 1);
-        let own = needy.and_then(|number| bodies.get(&number)).map_or(1, |body| counts[&body.client]);
-        let mut yielding = Vec::from_iter(bodies.iter().filter_map(|(&number, body)| {
-            let count = counts[&body.client];
-            let yields = count > 2 * own || (count >= own && now - body.grew_at >= SLOW_CLIENT_AFTER);
-            (yields && Some(number) != needy).then_some((Reverse(count), body.grew_at, number, body.bytes))
+        let (needy, own) = match needy.map(|number| bodies.get_key_value(&number)) {
+            Some(Some((&number, body))) => (number, counts[&body.client]),
+            // It has been evicted itself.
+            Some(None) => return false,
+            None => (u64::MAX, 1),
+        };
+        let holders = bodies.iter().filter(|&(&number, body)| {
+            number != needy && share.is_none_or(|share| body.share.as_ref().is_some_and(|it| Arc::ptr_eq(it, share)))
+        });
+        let mut yielding = Vec::from_iter(holders.filter_map(|(&number, body)| {
+            let (count, is_stalled) = (counts[&body.client], now - body.grew_at >= SLOW_CLIENT_AFTER);
+            let yields = is_stalled || count > 2 * own || (count >= own && number > needy);
+            yields.then_some((is_stalled, count, number, body.bytes))
         }));
-        yielding.sort_unstable();
+        yielding.sort_unstable_by_key(|&body| Reverse(body));
         let mut freed = 0;
         let Some(last) = yielding.iter().position(|(.., held)| {
             freed += held;
@@ -65,17 +81,17 @@ impl ArrivingBodies {
         true
     }
 
-    fn add(&self, client: IpAddr) -> (u64, CancellationToken) {
+    fn add(&self, client: IpAddr, share: Option<Arc<Semaphore>>) -> (u64, CancellationToken) {
         let (table, evicted) = (&mut *self.0.lock(), CancellationToken::new());
         table.last_number += 1;
-        let body = ArrivingBody { client, bytes: 0, grew_at: Instant::now(), evicted: evicted.clone() };
+        let body = ArrivingBody { client, bytes: 0, share, grew_at: Instant::now(), evicted: evicted.clone() };
         table.bodies.insert(table.last_number, body);
         (table.last_number, evicted)
     }
 
     fn set_bytes(&self, number: u64, bytes: usize) {
         if let Some(body) = self.0.lock().bodies.get_mut(&number) {
-            if bytes / BODY_BYTES_UNCOUNTED > body.bytes / BODY_BYTES_UNCOUNTED {
+            if bytes / UNFINISHED_BYTES_STEP > body.bytes / UNFINISHED_BYTES_STEP {
                 body.grew_at = Instant::now();
             }
             body.bytes = bytes;
@@ -87,43 +103,62 @@ impl ArrivingBodies {
 pub struct BodyReservation<'a> {
     frontend: &'a FrontendState,
     client: IpAddr,
-    permit: Option<OwnedSemaphorePermit>,
+    share: Option<&'a Arc<Semaphore>>,
+    /// The permits of `share` and of the node's budget.
+    permits: [Option<OwnedSemaphorePermit>; 2],
     /// The body's number in the table and its signal of eviction, once it is large.
     listed: Option<(u64, CancellationToken)>,
 }
 
 impl<'a> BodyReservation<'a> {
     pub fn new(frontend: &'a FrontendState, client: IpAddr) -> BodyReservation<'a> {
-        BodyReservation { frontend, client, permit: None, listed: None }
+        BodyReservation { frontend, client, share: None, permits: [None, None], listed: None }
     }
 
-    /// Reads the body's next frame. It fails if the body must yield to another.
-    pub async fn next_frame<B: Body + Unpin>(
-        &self,
-        body: &mut B,
-    ) -> Result<Option<Result<Frame<B::Data>, B::Error>>, Problem> {
-        let Some((_, evicted)) = &self.listed else { return Ok(body.frame().await) };
-        evicted.run_until_cancelled(body.frame()).await.ok_or_else(|| self.refuse())
+    /// Also charges a large body to `share`, so that the bodies of one route can't use up the node's whole budget.
+    pub fn within(mut self, share: &'a Arc<Semaphore>) -> BodyReservation<'a> {
+        self.share = Some(share);
+        self
+    }
+
+    /// Reads the body's next frame. Returns `None` if the body must yield to another.
+    pub async fn next_frame<B: Body + Unpin>(&self, body: &mut B) -> Option<Option<Result<Frame<B::Data>, B::Error>>> {
+        match &self.listed {
+            Some((_, evicted)) => evicted.run_until_cancelled(body.frame()).await,
+            None => Some(body.frame().await),
+        }
     }
 
     /// Grows to cover a body of `bytes`. Returns false if there is no room.
     pub async fn grow(&mut self, bytes: usize) -> bool {
-        if bytes <= BODY_BYTES_UNCOUNTED {
-            return true;
-        }
+        // Boxing keeps the future of a small body small.
+        bytes <= BODY_BYTES_UNCOUNTED || Box::pin(self.charge(bytes)).await.is_some()
+    }
+
+    async fn charge(&mut self, bytes: usize) -> Option<()> {
         let FrontendState { body_budget, arriving_bodies, .. } = self.frontend;
-        let number = self.listed.get_or_insert_with(|| arriving_bodies.add(client_network(self.client))).0;
-        if !charge_budget(body_budget, &mut self.permit, bytes) {
-            let more = missing_permits(self.permit.as_ref(), bytes);
-            if !arriving_bodies.make_room(Some(number), more as usize) {
-                return false;
+        let list = || arriving_bodies.add(client_network(self.client), self.share.cloned());
+        let (number, evicted) = &*self.listed.get_or_insert_with(list);
+        for (held, share) in self.permits.iter_mut().zip([self.share.map(Some), Some(None)]) {
+            let Some(share) = share else { continue };
+            let (budget, more) =
+                (share.unwrap_or(body_budget), bytes - held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
+            let count = u32::try_from(more).expect("settings bound bodies to a few megabytes");
+            let permit = match budget.clone().try_acquire_many_owned(count) {
+                Ok(permit) => permit,
+                Err(_) if arriving_bodies.make_room(Some(*number), more, share) => {
+                    let freed = timeout(SLOW_CLIENT_AFTER, budget.clone().acquire_many_owned(count));
+                    evicted.run_until_cancelled(freed).await?.ok()?.ok()?
+                }
+                Err(_) => return None,
+            };
+            match held {
+                Some(held) => held.merge(permit),
+                None => *held = Some(permit),
             }
-            let freed = Box::pin(timeout(SLOW_CLIENT_AFTER, body_budget.clone().acquire_many_owned(more)));
-            let Ok(Ok(permit)) = freed.await else { return false };
-            merge(&mut self.permit, permit);
         }
-        arriving_bodies.set_bytes(number, bytes);
-        true
+        arriving_bodies.set_bytes(*number, bytes);
+        Some(())
     }
 
     /// Counts and returns the refusal of a body for which there is no room.
@@ -132,9 +167,13 @@ impl<'a> BodyReservation<'a> {
         Problem::unavailable("not applied: too many large bodies are in flight on this node")
     }
 
-    /// Ends the arrival. The permit must be held as long as any part of the body is in memory.
-    pub fn into_permit(mut self) -> Option<OwnedSemaphorePermit> {
-        self.permit.take()
+    /// Ends the arrival. The body keeps its part of the budget until it is dropped.
+    pub fn finish(mut self, mut bytes: Bytes) -> BudgetedBody {
+        let [of_share, budget_permit] = mem::take(&mut self.permits);
+        if let Some(permit) = of_share {
+            bytes = attach_permit(bytes, permit);
+        }
+        BudgetedBody { bytes, budget_permit }
     }
 }
 
@@ -146,54 +185,43 @@ impl Drop for BodyReservation<'_> {
     }
 }
 
-/// Grows `held` to cover a body of `bytes`. Returns false if the budget is exhausted.
-pub(crate) fn charge_budget(budget: &Arc<Semaphore>, held: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
-    bytes <= BODY_BYTES_UNCOUNTED
-        || budget
-            .clone()
-            .try_acquire_many_owned(missing_permits(held.as_ref(), bytes))
-            .map(|it| merge(held, it))
-            .is_ok()
-}
-
-fn missing_permits(held: Option<&OwnedSemaphorePermit>, bytes: usize) -> u32 {
-    let more = bytes - held.map_or(0, OwnedSemaphorePermit::num_permits);
-    u32::try_from(more).expect("settings bound bodies to a few megabytes")
-}
-
-fn merge(held: &mut Option<OwnedSemaphorePermit>, more: OwnedSemaphorePermit) {
-    match held {
-        Some(held) => held.merge(more),
-        None => *held = Some(more),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns which of these bodies, each with its host and whether it is slow, yields to the last one.
-    fn yielding(bodies: &[(u8, bool)]) -> Option<usize> {
+    /// Returns which of these bodies, each with its host and whether it has stalled, yields to the one at `needy`.
+    fn yielding(bodies: &[(u8, bool)], needy: u64) -> Option<usize> {
         let table = ArrivingBodies::default();
-        let all = Vec::from_iter(bodies.iter().map(|&(host, is_slow)| {
-            let (number, evicted) = table.add([192, 0, 2, host].into());
+        let all = Vec::from_iter(bodies.iter().map(|&(host, is_stalled)| {
+            let (number, evicted) = table.add([192, 0, 2, host].into(), None);
             table.set_bytes(number, 100_000);
-            table.0.lock().bodies.get_mut(&number).expect("it is listed").grew_at -= SLOW_CLIENT_AFTER * is_slow.into();
+            table.0.lock().bodies.get_mut(&number).expect("it is listed").grew_at -=
+                SLOW_CLIENT_AFTER * is_stalled.into();
             evicted
         }));
-        let has_room = table.make_room(Some(bodies.len() as u64), 100_000);
+        let has_room = table.make_room(Some(needy + 1), 100_000, None);
         let evicted = all.iter().position(CancellationToken::is_cancelled);
         assert_eq!(has_room, evicted.is_some());
         evicted
     }
 
     #[test]
-    fn a_body_yields_if_its_client_has_far_more_or_if_it_is_slow_and_its_client_has_no_fewer() {
-        assert_eq!(yielding(&[(1, false), (1, false), (1, false)]), None);
-        assert_eq!(yielding(&[(1, false), (2, false), (3, true)]), None);
-        assert_eq!(yielding(&[(1, false), (1, true), (1, false)]), Some(1));
-        assert_eq!(yielding(&[(1, false), (2, true), (3, false)]), Some(1));
-        assert_eq!(yielding(&[(1, true), (2, false), (2, false)]), None);
-        assert_eq!(yielding(&[(1, true), (2, false), (2, false), (2, false), (3, false)]), Some(1));
+    fn a_stalled_body_yields_first_to_anybody() {
+        assert_eq!(yielding(&[(1, true), (2, false), (2, false)], 2), Some(0));
+        assert_eq!(yielding(&[(1, true), (2, false), (2, false), (2, false), (3, false)], 4), Some(0));
+    }
+
+    #[test]
+    fn a_client_with_far_more_loses_its_youngest_and_takes_nothing_from_one_with_fewer() {
+        let bodies = [(2, false), (2, false), (2, false), (3, false)];
+        assert_eq!([0, 2, 3].map(|needy| yielding(&bodies, needy)), [Some(2), None, Some(2)]);
+    }
+
+    #[test]
+    fn among_equals_the_youngest_yields() {
+        for hosts in [[1, 1, 1], [1, 2, 3]] {
+            let bodies = hosts.map(|host| (host, false));
+            assert_eq!([0, 1, 2].map(|needy| yielding(&bodies, needy)), [Some(2), Some(2), None]);
+        }
     }
 }

@@ -22,13 +22,13 @@ use hyper::body::Frame;
 use onceward_settings::HttpSettings;
 use serde::de::DeserializeOwned;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::OwnedSemaphorePermit,
     time::{Instant, timeout},
 };
 
 use crate::{
     FrontendState, Operation, RequestBody,
-    arriving_bodies::{BodyReservation, charge_budget},
+    arriving_bodies::BodyReservation,
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem, RequestPart},
@@ -285,24 +285,6 @@ pub async fn read_body_bytes(body: Body, max: usize, reservation: BodyReservatio
     Ok(read_budgeted_body(body, max, reservation).await?.into_bytes())
 }
 
-/// Like [`read_body_bytes`], but also charges a large body to the semaphore `share`, so that its sender can't use up the
-/// node's whole budget.
-pub async fn read_with_sender_budget(
-    body: Body,
-    max: usize,
-    reservation: BodyReservation<'_>,
-    share: &Arc<Semaphore>,
-) -> Result<Bytes, Problem> {
-    let mut budget_permit = None;
-    let bytes = read_with_timeout(body, max, reservation, |bytes| charge_budget(share, &mut budget_permit, bytes))
-        .await?
-        .into_bytes();
-    Ok(match budget_permit {
-        Some(budget_permit) => attach_permit(bytes, budget_permit),
-        None => bytes,
-    })
-}
-
 pub struct PeekedBody {
     /// The complete body, including the bytes that were read into `start`.
     pub body: Body,
@@ -310,8 +292,8 @@ pub struct PeekedBody {
     pub is_complete: bool,
 }
 
-/// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
-/// slowly.
+/// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes, arrives too
+/// slowly, or finds no room in the budget.
 pub async fn peek_body(
     mut body: Body,
     max: usize,
@@ -320,8 +302,11 @@ pub async fn peek_body(
     let (mut start, mut trailers, size) = (BytesMut::new(), None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
     let reading = async {
-        while start.len() <= max && reservation.grow(start.len()).await {
-            let Some(frame) = reservation.next_frame(&mut body).await? else { return Ok(true) };
+        while start.len() <= max
+            && reservation.grow(start.len()).await
+            && let Some(frame) = reservation.next_frame(&mut body).await
+        {
+            let Some(frame) = frame else { return Ok(true) };
             match frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?.into_data() {
                 Ok(data) => start.extend_from_slice(&data),
                 Err(frame) => trailers = Some(frame),
@@ -332,7 +317,7 @@ pub async fn peek_body(
     // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
     let is_complete = timeout(wait, RequestBody::buffering(reading)).await.unwrap_or(Ok(false))?;
-    let start = BudgetedBody { bytes: start.freeze(), budget_permit: reservation.into_permit() }.into_bytes();
+    let start = reservation.finish(start.freeze()).into_bytes();
     if is_complete && trailers.is_none() {
         return Ok(PeekedBody { body: start.clone().into(), start, is_complete });
     }
@@ -340,19 +325,9 @@ pub async fn peek_body(
     Ok(PeekedBody { body: Body::new(StreamBody::new(first.chain(BodyStream::new(body.fuse())))), start, is_complete })
 }
 
-/// Reads a body of at most `max` bytes.
+/// Reads a body of at most `max` bytes, with a timeout.
 async fn read_budgeted_body(body: Body, max: usize, reservation: BodyReservation<'_>) -> Result<BudgetedBody, Problem> {
-    read_with_timeout(body, max, reservation, |_| true).await
-}
-
-/// Reads a body with a timeout. `fits` is called with each size that the body grows to, and can reject it.
-async fn read_with_timeout(
-    body: Body,
-    max: usize,
-    reservation: BodyReservation<'_>,
-    fits: impl FnMut(usize) -> bool,
-) -> Result<BudgetedBody, Problem> {
-    let mut reading = pin!(RequestBody::buffering(read_without_timeout(body, max, reservation, fits)));
+    let mut reading = pin!(RequestBody::buffering(read_without_timeout(body, max, reservation)));
     // A small body arrives together with its head, so it needs no timer.
     if let Some(read) = reading.as_mut().now_or_never() {
         return read;
@@ -367,7 +342,6 @@ async fn read_without_timeout(
     mut body: Body,
     max: usize,
     mut reservation: BodyReservation<'_>,
-    mut fits: impl FnMut(usize) -> bool,
 ) -> Result<BudgetedBody, Problem> {
     let mut first = Bytes::new();
     let mut rest = Vec::new();
@@ -375,7 +349,7 @@ async fn read_without_timeout(
     if expected > max as u64 {
         return Err(body_too_large_problem(max));
     }
-    while let Some(frame) = reservation.next_frame(&mut body).await? {
+    while let Some(frame) = reservation.next_frame(&mut body).await.ok_or_else(|| reservation.refuse())? {
         let frame = frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
@@ -383,7 +357,7 @@ async fn read_without_timeout(
         if bytes > max {
             return Err(body_too_large_problem(max));
         }
-        if !fits(bytes) || !reservation.grow(bytes).await {
+        if !reservation.grow(bytes).await {
             return Err(reservation.refuse());
         }
         if first.is_empty() && rest.is_empty() {
@@ -399,7 +373,7 @@ async fn read_without_timeout(
         }
     }
     let bytes = if rest.is_empty() { first } else { rest.into() };
-    Ok(BudgetedBody { bytes, budget_permit: reservation.into_permit() })
+    Ok(reservation.finish(bytes))
 }
 
 fn body_too_large_problem(max: usize) -> Problem {

@@ -47,7 +47,7 @@ impl LargeResponseBudget {
             return Some(attach_permit_to_response(response, permit).await);
         }
         let _waiting_permit = self.waiting.try_acquire_many(bytes).ok()?;
-        self.arriving.make_room(None, bytes as usize);
+        self.arriving.make_room(None, bytes as usize, None);
         let permit = timeout_at(until, self.budget.clone().acquire_many_owned(bytes)).await.ok()?.ok()?;
         Some(attach_permit_to_response(response, permit).await)
     }

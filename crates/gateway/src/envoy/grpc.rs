@@ -11,6 +11,7 @@ use onceward_http::{
     arriving_bodies::BodyReservation,
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX},
+    call::BudgetedBody,
     metrics::Metrics,
     problem::{Code, Problem},
 };
@@ -18,7 +19,7 @@ use onceward_services::Services;
 use onceward_settings::Permission;
 use onceward_tasks::abort_on_panic;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::Semaphore,
     task::JoinHandle,
     time::{Instant, timeout},
 };
@@ -88,36 +89,33 @@ impl EnvoyService {
         caller.check_permission(Permission::Limits).map_err(status_of)?;
         let (mut head, body) = request.into_parts();
         let read = timeout(BODY_READ_TIMEOUT, RequestBody::buffering(self.read_body(body, peer))).await;
-        let (read, _permit) =
-            read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??.unzip();
+        let read = read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))?;
+        let read = read.map_err(|error| Status::cancelled(error.to_string()))?;
+        let (read, _permit) = read.map(|body| (body.bytes, body.budget_permit)).unzip();
         let slot = self.in_flight.try_acquire();
         if slot.is_err() {
             self.services.frontend.metrics.refused_in_flight.inc();
         }
         head.extensions.insert(CallInfo { caller, at, is_overloaded: slot.is_err(), is_too_large: read.is_none() });
-        let body = Body::from(read.unwrap_or_else(|| EMPTY_MESSAGE.to_vec()));
+        let body = Body::from(read.unwrap_or_else(|| EMPTY_MESSAGE.to_vec().into()));
         Ok(call_grpc_service(self.limits.clone(), Request::from_parts(head, body)).await)
     }
 
-    /// Reads a whole body, and returns it with its share of the node's budget for large bodies. Returns `None` if it is
-    /// too large, or if that budget is used up.
-    async fn read_body(
-        &self,
-        mut body: RequestBody,
-        peer: IpAddr,
-    ) -> Result<Option<(Vec<u8>, Option<OwnedSemaphorePermit>)>, Status> {
+    /// Reads a whole body. Returns `None` if it is too large, or if the node's budget for large bodies has no room for it.
+    async fn read_body(&self, mut body: RequestBody, peer: IpAddr) -> Result<Option<BudgetedBody>, hyper::Error> {
         let (mut bytes, mut reservation) = (Vec::new(), BodyReservation::new(&self.services.frontend, peer));
-        while let Some(frame) = reservation.next_frame(&mut body).await.map_err(status_of)? {
-            let Ok(data) = frame.map_err(|error| Status::cancelled(error.to_string()))?.into_data() else { continue };
+        while let Some(frame) = reservation.next_frame(&mut body).await {
+            let Some(frame) = frame else { return Ok(Some(reservation.finish(bytes.into()))) };
+            let Ok(data) = frame?.into_data() else { continue };
             let length = bytes.len() + data.len();
             if length > EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX || !reservation.grow(length).await {
-                drop((bytes, reservation));
-                while body.frame().await.transpose().map_err(|error| Status::cancelled(error.to_string()))?.is_some() {}
-                return Ok(None);
+                break;
             }
             bytes.extend_from_slice(&data);
         }
-        Ok(Some((bytes, reservation.into_permit())))
+        drop((bytes, reservation));
+        while body.frame().await.transpose()?.is_some() {}
+        Ok(None)
     }
 
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the

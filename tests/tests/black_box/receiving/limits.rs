@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use tokio::{io::AsyncWriteExt, net::TcpStream};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpSocket, TcpStream},
+};
 
 use super::*;
 
@@ -72,6 +75,26 @@ async fn route_sets_rate_concurrency_and_order_and_edits_apply_to_waiting_events
     }
     let got = app.wait("/ordered", 5, WAIT_MAX).await;
     assert_eq!(got.iter().map(id_of).filter(|id| id.starts_with('a')).collect::<Vec<_>>(), ["a1", "a1", "a2", "a3"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forged_events_that_never_end_yield_to_a_signed_one_of_their_route() {
+    let (cluster, app) = (builder().nodes(1).data_shards(1).with_memory_limit().start().await, Receiver::start().await);
+    let gate = &cluster.gates()[0];
+    put_routes(&cluster, &app, json!([route("/hooks", json!({}))])).await.expect_status(201);
+    let head = "POST /hooks HTTP/1.1\r\nhost: a\r\nstripe-signature: t=1,v1=00\r\ncontent-length: 2796000\r\n\r\n";
+    let mut forgers = Vec::new();
+    // Together they just fit into the route's share of the budget.
+    for _ in 0..6 {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        let mut forger = socket.connect(gate.url.trim_start_matches("http://").parse().unwrap()).await.unwrap();
+        forger.write_all(&[head.as_bytes(), &noise(2_795_000, 0)].concat()).await.unwrap();
+        forgers.push(forger);
+    }
+    for number in 0..5 {
+        try_send(gate, "/hooks", SECRET, noise(1 << 20, number)).await.unwrap().expect_status(200);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

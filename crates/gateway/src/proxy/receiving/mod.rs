@@ -39,7 +39,7 @@ use onceward_gates::{
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
-    call::read_with_sender_budget,
+    call::read_body_bytes,
     problem::{Code, Problem},
 };
 use onceward_schemes::{
@@ -198,7 +198,7 @@ impl IncomingWebhook<'_> {
             None => scheme.parse_signature_headers(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
-        let read = |bytes_max| read_with_sender_budget(body, bytes_max, self.context.reserve_body(), &local.buffered);
+        let read = |bytes_max| read_body_bytes(body, bytes_max, self.context.reserve_body().within(&local.buffered));
         let (proof, body) = match proof {
             Ok(proof) => (proof, read(RECEIVED_BYTES_MAX).await?),
             Err(wrong) => {
