@@ -44,7 +44,7 @@ async fn start() -> (Arc<Mutex<Node>>, Onceward) {
                 let result = json!({ "allowed": true, "period": { "start": "", "end": "" } });
                 (200, json!({ "results": [result, result] }))
             }
-            "batch" | "extend" => (404, json!({})),
+            "batch" | "idempotency-batch" | "extend" => (404, json!({})),
             operation if !node.is_up => {
                 node.refused.insert(operation.to_owned());
                 (503, json!({}))
