@@ -19,7 +19,7 @@ use onceward_client::{
     new_id,
 };
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
 use crate::{WAIT_MAX, client, eventually, log::CapturedLog, serve};
@@ -96,6 +96,8 @@ async fn shutdown_logs_what_is_not_stored_by_its_deadline_and_the_client_stays_u
     ] {
         assert!(!log.lines_with(&line).is_empty(), "{line} is not in {:#?}", log.lines_with(&user));
     }
+    // A try that the shutdown has cancelled may still be on its way to the node.
+    sleep(Duration::from_secs(1)).await;
     node.lock().unwrap().is_up = true;
     assert_eq!(send(&onceward.with_deadline(WAIT_MAX), &user, "200").await, 200);
     assert_eq!(Vec::from_iter(&node.lock().unwrap().stored), ["complete", "settle"]);
