@@ -52,6 +52,8 @@ pub enum Behaviour {
     DripHead,
     /// Sends a complete head, and then a byte of the body now and then, for ever.
     DripBody,
+    /// Answers 200, and closes the connection in the middle of the body.
+    CutBody,
     /// Resets the connection.
     Reset,
 }
@@ -275,7 +277,7 @@ impl Behaviour {
         match self {
             Behaviour::Answer(status) | Behaviour::Slow(_, status) | Behaviour::AnswerWith { status, .. } => *status,
             Behaviour::Count(_) => 200,
-            Behaviour::Hang | Behaviour::DripHead | Behaviour::DripBody | Behaviour::Reset => 0,
+            Behaviour::Hang | Behaviour::DripHead | Behaviour::DripBody | Behaviour::CutBody | Behaviour::Reset => 0,
         }
     }
 }
@@ -313,6 +315,7 @@ async fn serve(mut stream: TcpStream, shared: &Shared) -> io::Result<()> {
             Behaviour::Hang => wait_hang_up(&mut stream).await?,
             Behaviour::DripHead => drip(&mut stream, b"HTTP/1.1 200 OK\r\nx-drip: ").await?,
             Behaviour::DripBody => drip(&mut stream, b"HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\n").await?,
+            Behaviour::CutBody => return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await,
             Behaviour::Reset => return stream.set_zero_linger(),
         }
     }

@@ -228,6 +228,20 @@ async fn delivery_has_one_total_deadline_even_if_the_receiver_hangs_or_trickles_
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_200_whose_body_breaks_off_is_a_success() {
+    let cluster = node().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    app(&api, "cut", &receiver, "/cut").await;
+    receiver.behave("/cut", Behaviour::CutBody);
+    let message = api.publish("cut", "t", &json!({})).await;
+    let attempts = api.wait_attempts("cut", &message.id, 1, SOON).await;
+    assert!(
+        attempts.iter().all(|attempt| attempt["status"] == 0 && attempt["responseStatusCode"] == 200),
+        "{attempts:?}"
+    );
+}
+
 /// A single failed attempt after a quiet time must not disable an endpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exhausted_messages_over_the_whole_period_disable_an_endpoint_but_failed_attempts_do_not() {
