@@ -3,10 +3,11 @@
 //! While the budget has room, a body may arrive at any pace. When one needs more than is left, others yield, in this order:
 //!
 //! 1. those that have stalled;
-//! 2. those of a client that has far more, so that no client can take the whole budget;
-//! 3. younger ones of clients that have no fewer, so that the oldest still finish during an overload.
+//! 2. those of a client that claims more than twice as much, so that no client can take the whole budget;
+//! 3. younger ones of clients that claim at least half as much, so that the oldest still finish during an overload.
 //!
-//! If that isn't enough, the body itself yields.
+//! If that isn't enough, the body itself yields. A client's claim is the size that its bodies will have in the end. If
+//! it were their size so far, new bodies would evict those that are nearly complete.
 
 use std::{cmp::Reverse, collections::HashMap, mem, net::IpAddr, sync::Arc};
 
@@ -40,6 +41,7 @@ struct BodyTable {
 struct ArrivingBody {
     client: IpAddr,
     bytes: usize,
+    claim: usize,
     /// The smaller budget that it also counts against, if any.
     share: Option<Arc<Semaphore>>,
     /// When its size last passed a multiple of [`UNFINISHED_BYTES_STEP`].
@@ -51,21 +53,21 @@ impl ArrivingBodies {
     /// Evicts bodies that hold at least `bytes` of the node's budget or of `share`, for the body with the number `needy`
     /// or for a response. If not enough of them must yield, it evicts none and returns false.
     pub fn make_room(&self, needy: Option<u64>, bytes: usize, share: Option<&Arc<Semaphore>>) -> bool {
-        let (bodies, now, mut counts) = (&mut self.0.lock().bodies, Instant::now(), HashMap::<IpAddr, usize>::new());
-        bodies.values().for_each(|body| *counts.entry(body.client).or_default() += 1);
+        let (bodies, now, mut claims) = (&mut self.0.lock().bodies, Instant::now(), HashMap::<IpAddr, usize>::new());
+        bodies.values().for_each(|body| *claims.entry(body.client).or_default() += body.claim);
         let (needy, own) = match needy.map(|number| bodies.get_key_value(&number)) {
-            Some(Some((&number, body))) => (number, counts[&body.client]),
+            Some(Some((&number, body))) => (number, claims[&body.client]),
             // It has been evicted itself.
             Some(None) => return false,
-            None => (u64::MAX, 1),
+            None => (u64::MAX, bytes),
         };
         let holders = bodies.iter().filter(|&(&number, body)| {
             number != needy && share.is_none_or(|share| body.share.as_ref().is_some_and(|it| Arc::ptr_eq(it, share)))
         });
         let mut yielding = Vec::from_iter(holders.filter_map(|(&number, body)| {
-            let (count, is_stalled) = (counts[&body.client], now - body.grew_at >= SLOW_CLIENT_AFTER);
-            let yields = is_stalled || count > 2 * own || (count >= own && number > needy);
-            yields.then_some((is_stalled, count, number, body.bytes))
+            let (claim, is_stalled) = (claims[&body.client], now - body.grew_at >= SLOW_CLIENT_AFTER);
+            let yields = is_stalled || claim > 2 * own || (2 * claim >= own && number > needy);
+            yields.then_some((is_stalled, claim.max(2 * own), number, body.bytes))
         }));
         yielding.sort_unstable_by_key(|&body| Reverse(body));
         let mut freed = 0;
@@ -81,10 +83,10 @@ impl ArrivingBodies {
         true
     }
 
-    fn add(&self, client: IpAddr, share: Option<Arc<Semaphore>>) -> (u64, CancellationToken) {
+    fn add(&self, client: IpAddr, claim: usize, share: Option<Arc<Semaphore>>) -> (u64, CancellationToken) {
         let (table, evicted) = (&mut *self.0.lock(), CancellationToken::new());
         table.last_number += 1;
-        let body = ArrivingBody { client, bytes: 0, share, grew_at: Instant::now(), evicted: evicted.clone() };
+        let body = ArrivingBody { client, bytes: 0, claim, share, grew_at: Instant::now(), evicted: evicted.clone() };
         table.bodies.insert(table.last_number, body);
         (table.last_number, evicted)
     }
@@ -97,6 +99,17 @@ impl ArrivingBodies {
             body.bytes = bytes;
         }
     }
+}
+
+/// A frame of a body or the failure to read it, and `None` at the body's end.
+type NextFrame<Data, Error> = Option<Result<Frame<Data>, Error>>;
+
+/// A body has lost its part of the budget to another.
+pub struct Evicted;
+
+/// Returns the size that a body will have, or `max` if that is smaller or the size is unknown.
+pub fn claim_of(body: &impl Body, max: usize) -> usize {
+    body.size_hint().upper().map_or(max, |size| size.min(max as u64) as usize)
 }
 
 /// One body's part of the budget, while it arrives.
@@ -121,23 +134,23 @@ impl<'a> BodyReservation<'a> {
         self
     }
 
-    /// Reads the body's next frame. Returns `None` if the body must yield to another.
-    pub async fn next_frame<B: Body + Unpin>(&self, body: &mut B) -> Option<Option<Result<Frame<B::Data>, B::Error>>> {
+    /// Reads the body's next frame, unless the body must yield to another.
+    pub async fn next_frame<B: Body + Unpin>(&self, body: &mut B) -> Result<NextFrame<B::Data, B::Error>, Evicted> {
         match &self.listed {
-            Some((_, evicted)) => evicted.run_until_cancelled(body.frame()).await,
-            None => Some(body.frame().await),
+            Some((_, evicted)) => evicted.run_until_cancelled(body.frame()).await.ok_or(Evicted),
+            None => Ok(body.frame().await),
         }
     }
 
-    /// Grows to cover a body of `bytes`. Returns false if there is no room.
-    pub async fn grow(&mut self, bytes: usize) -> bool {
+    /// Grows to cover `bytes` of a body that will have at most `claim`. Returns false if there is no room.
+    pub async fn grow(&mut self, bytes: usize, claim: usize) -> bool {
         // Boxing keeps the future of a small body small.
-        bytes <= BODY_BYTES_UNCOUNTED || Box::pin(self.charge(bytes)).await.is_some()
+        bytes <= BODY_BYTES_UNCOUNTED || Box::pin(self.charge(bytes, claim)).await.is_some()
     }
 
-    async fn charge(&mut self, bytes: usize) -> Option<()> {
+    async fn charge(&mut self, bytes: usize, claim: usize) -> Option<()> {
         let FrontendState { body_budget, arriving_bodies, .. } = self.frontend;
-        let list = || arriving_bodies.add(client_network(self.client), self.share.cloned());
+        let list = || arriving_bodies.add(client_network(self.client), claim, self.share.cloned());
         let (number, evicted) = &*self.listed.get_or_insert_with(list);
         for (held, share) in self.permits.iter_mut().zip([self.share.map(Some), Some(None)]) {
             let Some(share) = share else { continue };
@@ -193,7 +206,7 @@ mod tests {
     fn yielding(bodies: &[(u8, bool)], needy: u64) -> Option<usize> {
         let table = ArrivingBodies::default();
         let all = Vec::from_iter(bodies.iter().map(|&(host, is_stalled)| {
-            let (number, evicted) = table.add([192, 0, 2, host].into(), None);
+            let (number, evicted) = table.add([192, 0, 2, host].into(), 200_000, None);
             table.set_bytes(number, 100_000);
             table.0.lock().bodies.get_mut(&number).expect("it is listed").grew_at -=
                 SLOW_CLIENT_AFTER * is_stalled.into();
@@ -212,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_far_more_loses_its_youngest_and_takes_nothing_from_one_with_fewer() {
+    fn a_client_that_claims_far_more_loses_its_youngest_and_takes_nothing_from_a_modest_one() {
         let bodies = [(2, false), (2, false), (2, false), (3, false)];
         assert_eq!([0, 2, 3].map(|needy| yielding(&bodies, needy)), [Some(2), None, Some(2)]);
     }

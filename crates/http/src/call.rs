@@ -28,7 +28,7 @@ use tokio::{
 
 use crate::{
     FrontendState, Operation, RequestBody,
-    arriving_bodies::BodyReservation,
+    arriving_bodies::{BodyReservation, claim_of},
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem, RequestPart},
@@ -301,10 +301,11 @@ pub async fn peek_body(
 ) -> Result<PeekedBody, Problem> {
     let (mut start, mut trailers, size) = (BytesMut::new(), None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
+    let claim = claim_of(&body, max);
     let reading = async {
         while start.len() <= max
-            && reservation.grow(start.len()).await
-            && let Some(frame) = reservation.next_frame(&mut body).await
+            && reservation.grow(start.len(), claim).await
+            && let Ok(frame) = reservation.next_frame(&mut body).await
         {
             let Some(frame) = frame else { return Ok(true) };
             match frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?.into_data() {
@@ -345,11 +346,11 @@ async fn read_without_timeout(
 ) -> Result<BudgetedBody, Problem> {
     let mut first = Bytes::new();
     let mut rest = Vec::new();
-    let expected = body.size_hint().lower();
-    if expected > max as u64 {
+    let claim = claim_of(&body, max);
+    if body.size_hint().lower() > max as u64 {
         return Err(body_too_large_problem(max));
     }
-    while let Some(frame) = reservation.next_frame(&mut body).await.ok_or_else(|| reservation.refuse())? {
+    while let Some(frame) = reservation.next_frame(&mut body).await.map_err(|_| reservation.refuse())? {
         let frame = frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
@@ -357,7 +358,7 @@ async fn read_without_timeout(
         if bytes > max {
             return Err(body_too_large_problem(max));
         }
-        if !reservation.grow(bytes).await {
+        if !reservation.grow(bytes, claim).await {
             return Err(reservation.refuse());
         }
         if first.is_empty() && rest.is_empty() {
@@ -365,8 +366,7 @@ async fn read_without_timeout(
         } else {
             // The announced length only caps the growth, because the rest may never come.
             if bytes > rest.capacity() {
-                let cap = if expected == 0 { max } else { expected as usize };
-                rest.reserve_exact((2 * bytes).min(cap).max(bytes) - rest.len());
+                rest.reserve_exact((2 * bytes).min(claim).max(bytes) - rest.len());
             }
             rest.extend_from_slice(&std::mem::take(&mut first));
             rest.extend_from_slice(&data);

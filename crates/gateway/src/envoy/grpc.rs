@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use onceward_http::{
     Listener, RequestBody, RequestHandler,
-    arriving_bodies::BodyReservation,
+    arriving_bodies::{BodyReservation, claim_of},
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX},
     call::BudgetedBody,
@@ -104,11 +104,12 @@ impl EnvoyService {
     /// Reads a whole body. Returns `None` if it is too large, or if the node's budget for large bodies has no room for it.
     async fn read_body(&self, mut body: RequestBody, peer: IpAddr) -> Result<Option<BudgetedBody>, hyper::Error> {
         let (mut bytes, mut reservation) = (Vec::new(), BodyReservation::new(&self.services.frontend, peer));
-        while let Some(frame) = reservation.next_frame(&mut body).await {
+        let claim = claim_of(&body, MESSAGE_BYTES_MAX);
+        while let Ok(frame) = reservation.next_frame(&mut body).await {
             let Some(frame) = frame else { return Ok(Some(reservation.finish(bytes.into()))) };
             let Ok(data) = frame?.into_data() else { continue };
             let length = bytes.len() + data.len();
-            if length > EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX || !reservation.grow(length).await {
+            if length > EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX || !reservation.grow(length, claim).await {
                 break;
             }
             bytes.extend_from_slice(&data);

@@ -445,6 +445,7 @@ impl ProxyState {
                 idempotency_key::with_key_header_name(&gate.spec, problem),
             )
         };
+        let read = read.filter(|read| read.len() <= body_bytes_max);
         // A request without an account is a CORS preflight, or has no key.
         if let (Some(spec), Some(account)) = (matched.idempotency(), account)
             && let Some((key, spec)) =
@@ -452,8 +453,8 @@ impl ProxyState {
         {
             idempotency::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {
-                Some(read) if read.len() <= body_bytes_max => read,
-                _ => read_body_bytes(body, body_bytes_max, context.reserve_body()).await.map_err(blame)?,
+                Some(read) => read,
+                None => read_body_bytes(body, body_bytes_max, context.reserve_body()).await.map_err(blame)?,
             };
             let request = BufferedRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
             let request = IdempotentRequest {
@@ -473,15 +474,19 @@ impl ProxyState {
             return Box::pin(self.run_idempotent(request, lease_guard)).await.map_err(blame);
         }
         if let Some(asked) = lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.clone()) {
-            body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
-                true => {
+            body = match read {
+                Some(read) => asked.edit_buffered(read).into(),
+                None if body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) => {
                     asked.edit_buffered(read_body_bytes(body, body_bytes_max, context.reserve_body()).await?).into()
                 }
-                false => {
+                None => {
                     let length = headers.remove(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
                     asked.edit_streaming(body, length)
                 }
             };
+        } else {
+            // The body's part of the budget is free once it is sent, however long the upstream takes.
+            drop(read);
         }
         headers::set_body_framing(&mut headers, &head.method, &body);
         self.forward_streaming(

@@ -133,6 +133,48 @@ async fn large_bodies_that_pause_may_use_the_whole_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_an_overload_the_oldest_upload_finishes() {
+    let builder = cluster().nodes(1).data_shards(1).with_memory_limit().set("http.max_buffered_bytes", 4 << 20);
+    let site = GateCluster::start(builder).await;
+    let gate = site.gate("shop", json!({"routes": [keyed("/**")]})).await;
+    let port = address_of(&site.cluster.gates()[0].url);
+    let mut oldest = send_from(2, port, &unfinished(&gate.host(), 1_000_000, 900_000)).await;
+    call_both(&gate).await;
+    // The budget has room for four of these, and then for less than the oldest still needs.
+    let mut younger = FuturesUnordered::new();
+    for host in 3..8 {
+        younger.push(first_bytes(send_from(host, port, &unfinished(&gate.host(), 1_000_000, 50_000)).await));
+    }
+    assert_eq!(&younger.next().await.unwrap(), b"HTTP/1.1 503");
+    oldest.write_all(&vec![b' '; 900_000]).await.unwrap();
+    assert_eq!(&first_bytes(oldest).await, b"HTTP/1.1 200");
+    assert_eq!(&younger.next().await.unwrap(), b"HTTP/1.1 503");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bodies_that_a_slow_upstream_has_got_use_up_no_budget() {
+    let builder = cluster().nodes(1).data_shards(1).with_memory_limit().set("http.max_buffered_bytes", 4 << 20);
+    let site = GateCluster::start(builder).await;
+    site.policy("tokens", json!({"algorithm": "calendar", "rate": "1000000/month"})).await;
+    let estimate = json!({"from": ["{body.max_tokens}"], "max": 100});
+    let limit = json!({"policy": "tokens", "key": "ann", "settle": "openai", "estimate": estimate});
+    let gate = site.gate("model", json!({"routes": [{"path": "/**", "limits": [limit]}]})).await;
+    let body = json!({"stream": true, "input": "a".repeat(1_000_000), "max_tokens": 7}).to_string();
+    let mut calls = Vec::new();
+    for path in ["/v1/responses", "/v1/chat/completions"].repeat(6) {
+        gate.upstream.hold(path);
+        let mut client = gate.open(1, &format!("POST {path}"), &["content-type: application/json"], &body).await;
+        tokio::select! {
+            upstream = gate.upstream.held() => calls.push((client, upstream)),
+            _ = client.has_more() => panic!("{:?}", client.message().await),
+        }
+    }
+    let other = send_from(4, address_of(&gate.api.url), &unfinished("localhost", 1_000_000, 0)).await;
+    // Blanks aren't JSON, which the API says only once it has read them all.
+    assert_eq!(&first_bytes(other).await, b"HTTP/1.1 400");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_uploads_that_a_gate_forwards_use_up_no_budget() {
     let builder = cluster().nodes(1).data_shards(1).with_memory_limit().set("http.max_buffered_bytes", 4 << 20);
     let site = GateCluster::start(builder).await;

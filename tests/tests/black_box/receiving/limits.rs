@@ -85,9 +85,9 @@ async fn forged_events_that_never_end_yield_to_a_signed_one_of_their_route() {
     let head = "POST /hooks HTTP/1.1\r\nhost: a\r\nstripe-signature: t=1,v1=00\r\ncontent-length: 2796000\r\n\r\n";
     let mut forgers = Vec::new();
     // Together they just fit into the route's share of the budget.
-    for _ in 0..6 {
+    for host in 2..8 {
         let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
         let mut forger = socket.connect(gate.url.trim_start_matches("http://").parse().unwrap()).await.unwrap();
         forger.write_all(&[head.as_bytes(), &noise(2_795_000, 0)].concat()).await.unwrap();
         forgers.push(forger);

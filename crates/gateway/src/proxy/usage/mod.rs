@@ -20,6 +20,7 @@ use edited_body::{BodyEditor, EditedBody};
 pub use estimate::FieldFinder;
 use events::UsageEventFilter;
 use onceward_gates::upstreams::UpstreamError;
+use onceward_http::call::attach_permit;
 pub use request::BackgroundDetector;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
 
@@ -33,7 +34,8 @@ impl IncludeUsageInjector {
     pub fn edit_buffered(&self, body: Bytes) -> Bytes {
         let mut edited = Vec::with_capacity(body.len() + GROWTH_BYTES_MAX);
         RequestEditor::new(self.0.clone()).edit(&body, &mut edited);
-        if self.0.get() == Some(&true) { edited.into() } else { body }
+        // The original holds the permits of the budget for large bodies.
+        if self.0.get() == Some(&true) { attach_permit(edited.into(), body) } else { body }
     }
 
     /// Adds the option to a streaming body. The length has to be sent first, so the largest possible one is declared
