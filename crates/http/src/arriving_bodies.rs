@@ -3,11 +3,11 @@
 //! While the budget has room, a body may arrive at any pace. When one needs more than is left, others yield, in this order:
 //!
 //! 1. those that have stalled;
-//! 2. those of a client that claims more than twice as much, so that no client can take the whole budget;
-//! 3. younger ones of clients that claim at least half as much, so that the oldest still finish during an overload.
+//! 2. those of a client that is far larger, so that no client can take the whole budget;
+//! 3. younger ones, unless their client is far smaller, so that the oldest of a size still finish during an overload.
 //!
-//! If that isn't enough, the body itself yields. A client's claim is the size that its bodies will have in the end. If
-//! it were their size so far, new bodies would evict those that are nearly complete.
+//! If that isn't enough, the body itself yields. One client is far larger than another if it holds more than twice of
+//! what the other's bodies will have in the end. So a new body doesn't evict a nearly complete one of its own size.
 
 use std::{cmp::Reverse, collections::HashMap, mem, net::IpAddr, sync::Arc};
 
@@ -49,25 +49,44 @@ struct ArrivingBody {
     evicted: CancellationToken,
 }
 
+/// The bytes that a client's bodies have now, and will have in the end.
+#[derive(Clone, Copy, Default)]
+struct ClientSize {
+    held: usize,
+    claim: usize,
+}
+
+impl ClientSize {
+    fn is_far_larger_than(self, other: ClientSize) -> bool {
+        self.held > 2 * other.claim
+    }
+}
+
 impl ArrivingBodies {
     /// Evicts bodies that hold at least `bytes` of the node's budget or of `share`, for the body with the number `needy`
     /// or for a response. If not enough of them must yield, it evicts none and returns false.
     pub fn make_room(&self, needy: Option<u64>, bytes: usize, share: Option<&Arc<Semaphore>>) -> bool {
-        let (bodies, now, mut claims) = (&mut self.0.lock().bodies, Instant::now(), HashMap::<IpAddr, usize>::new());
-        bodies.values().for_each(|body| *claims.entry(body.client).or_default() += body.claim);
+        let (bodies, now) = (&mut self.0.lock().bodies, Instant::now());
+        let mut clients = HashMap::<IpAddr, ClientSize>::new();
+        for body in bodies.values() {
+            let client = clients.entry(body.client).or_default();
+            client.held += body.bytes;
+            client.claim += body.claim;
+        }
         let (needy, own) = match needy.map(|number| bodies.get_key_value(&number)) {
-            Some(Some((&number, body))) => (number, claims[&body.client]),
+            Some(Some((&number, body))) => (number, clients[&body.client]),
             // It has been evicted itself.
             Some(None) => return false,
-            None => (u64::MAX, bytes),
+            None => (u64::MAX, ClientSize { held: 0, claim: bytes }),
         };
         let holders = bodies.iter().filter(|&(&number, body)| {
             number != needy && share.is_none_or(|share| body.share.as_ref().is_some_and(|it| Arc::ptr_eq(it, share)))
         });
         let mut yielding = Vec::from_iter(holders.filter_map(|(&number, body)| {
-            let (claim, is_stalled) = (claims[&body.client], now - body.grew_at >= SLOW_CLIENT_AFTER);
-            let yields = is_stalled || claim > 2 * own || (2 * claim >= own && number > needy);
-            yields.then_some((is_stalled, claim.max(2 * own), number, body.bytes))
+            let (other, is_stalled) = (clients[&body.client], now - body.grew_at >= SLOW_CLIENT_AFTER);
+            let excess = other.is_far_larger_than(own).then_some(other.held);
+            let yields = is_stalled || excess.is_some() || (number > needy && !own.is_far_larger_than(other));
+            yields.then_some((is_stalled, excess, number, body.bytes))
         }));
         yielding.sort_unstable_by_key(|&body| Reverse(body));
         let mut freed = 0;
@@ -206,7 +225,7 @@ mod tests {
     fn yielding(bodies: &[(u8, bool)], needy: u64) -> Option<usize> {
         let table = ArrivingBodies::default();
         let all = Vec::from_iter(bodies.iter().map(|&(host, is_stalled)| {
-            let (number, evicted) = table.add([192, 0, 2, host].into(), 200_000, None);
+            let (number, evicted) = table.add([192, 0, 2, host].into(), 120_000, None);
             table.set_bytes(number, 100_000);
             table.0.lock().bodies.get_mut(&number).expect("it is listed").grew_at -=
                 SLOW_CLIENT_AFTER * is_stalled.into();
@@ -225,9 +244,22 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_claims_far_more_loses_its_youngest_and_takes_nothing_from_a_modest_one() {
+    fn a_far_larger_client_loses_its_youngest_and_takes_nothing_from_a_modest_one() {
         let bodies = [(2, false), (2, false), (2, false), (3, false)];
         assert_eq!([0, 2, 3].map(|needy| yielding(&bodies, needy)), [Some(2), None, Some(2)]);
+    }
+
+    #[test]
+    fn a_small_body_of_unknown_length_outlasts_younger_ones() {
+        let table = ArrivingBodies::default();
+        let [(small, small_evicted), (large, large_evicted)] =
+            [(1, 3_000_000, 100_000), (2, 1_000_000, 900_000)].map(|(host, claim, bytes)| {
+                let (number, evicted) = table.add([192, 0, 2, host].into(), claim, None);
+                table.set_bytes(number, bytes);
+                (number, evicted)
+            });
+        assert!(!table.make_room(Some(large), 50_000, None) && table.make_room(Some(small), 50_000, None));
+        assert!(large_evicted.is_cancelled() && !small_evicted.is_cancelled());
     }
 
     #[test]
