@@ -48,6 +48,9 @@ func (w Webhook) Verify() (id string, err error) {
 	if len(w.Secrets) == 0 {
 		return "", errors.New("onceward: a Webhook needs at least one of Secrets")
 	}
+	if w.Header.Get("Webhook-Challenge") != "" {
+		return "", fmt.Errorf("%w: it has a webhook-challenge, so it is no event; respond to that first", ErrUnverified)
+	}
 	prefix := "Webhook-"
 	if w.Header.Get("Webhook-Id") == "" {
 		prefix = "Svix-"

@@ -72,6 +72,7 @@ func TestNoChangedWebhookIsVerified(t *testing.T) {
 		"time":         func(w *onceward.Webhook) { w.Header.Set("Webhook-Timestamp", "0"+w.Header.Get("Webhook-Timestamp")) },
 		"secret":       func(w *onceward.Webhook) { w.Secrets = w.Secrets[:1] },
 		"no signature": func(w *onceward.Webhook) { w.Header.Del("Webhook-Signature") },
+		"a challenge":  func(w *onceward.Webhook) { w.Header.Set("Webhook-Challenge", "a") },
 		"no headers":   func(w *onceward.Webhook) { w.Header = nil },
 		// openssl has made this signature.
 		"old": func(w *onceward.Webhook) {

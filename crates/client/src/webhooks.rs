@@ -82,6 +82,11 @@ impl<'w> Webhook<'w> {
         let key =
             |secret: &&str| Hmac::<Sha256>::new_from_slice(&decode(secret.trim().trim_start_matches("whsec_"))?).ok();
         let keys: Vec<_> = self.secrets.iter().map(key).collect::<Option<_>>().ok_or(WebhookError::Secret)?;
+        if self.headers.contains_key("webhook-challenge") {
+            return Err(WebhookError::Unverified(
+                "the request has a webhook-challenge, so it is no event; respond to that first",
+            ));
+        }
         let prefix = if self.headers.contains_key("webhook-id") { "webhook" } else { "svix" };
         let header = |name| self.headers.get(format!("{prefix}-{name}"))?.to_str().ok().filter(|it| !it.is_empty());
         let [Some(id), Some(timestamp), Some(list)] = ["id", "timestamp", "signature"].map(header) else {

@@ -20,7 +20,7 @@ function signed({ by = secret, ageS = 0, prefix = "Webhook", id = "msg_1" } = {}
 
 test("what is not verified uses up no id", async () => {
   const [sender, events] = [randomUUID(), []];
-  for (const headers of [signed({ by: other }), signed({ ageS: 400 }), signed({ ageS: -400 }), {}]) {
+  for (const headers of [signed({ by: other }), signed({ ageS: 400 }), signed({ ageS: -400 }), {}, { ...signed(), "webhook-challenge": "a" }]) {
     await assert.rejects(onceward.handleWebhook(sender, { secret, headers, body }, never), Unverified);
   }
   await assert.rejects(onceward.handleWebhook(sender, { secret, headers: signed(), body: {} }, never), /raw bytes/);

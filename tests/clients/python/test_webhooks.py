@@ -23,7 +23,8 @@ def signed(secret=SECRET, age=0, prefix="Webhook"):
 
 def test_what_is_not_verified_uses_up_no_id(onceward, account):
     events = []
-    for headers in [signed(OTHER), signed(age=400), signed(age=-400), {}, signed() | {"Webhook-Id": "ü"}]:
+    changed = [signed() | {"Webhook-Id": "ü"}, signed() | {"Webhook-Challenge": "a"}]
+    for headers in [signed(OTHER), signed(age=400), signed(age=-400), {}, *changed]:
         with pytest.raises(Unverified):
             onceward.handle_webhook(account, SECRET, headers, BODY, events.append)
     with pytest.raises(TypeError, match="raw bytes"):

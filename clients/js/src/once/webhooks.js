@@ -66,6 +66,7 @@ function inLowerCase(headers) {
  * @returns {Promise<string>}
  */
 async function verifiedId(keys, given, body) {
+  if (given.has("webhook-challenge")) throw new Unverified("the request has a webhook-challenge, so it is no event; respond to that first");
   const prefix = given.has("webhook-id") ? "webhook" : "svix";
   const [id, timestamp, list] = ["id", "timestamp", "signature"].map((name) => given.get(`${prefix}-${name}`) ?? "");
   if (!id || !list || !/^\d+$/.test(timestamp)) throw new Unverified("the request lacks webhook-id, webhook-timestamp or webhook-signature");

@@ -83,6 +83,8 @@ def _key(secret: str) -> bytes:
 
 def _verified_id(keys: list[bytes], headers: Headers, body: bytes) -> str:
     given: dict[str, str] = {name.lower(): value for name, value in headers.items()}
+    if "webhook-challenge" in given:
+        raise Unverified("the request has a webhook-challenge, so it is no event; respond to that first")
     prefix = "webhook" if "webhook-id" in given else "svix"
     webhook_id, timestamp, signatures = (given.get(f"{prefix}-{name}", "") for name in ("id", "timestamp", "signature"))
     if not (webhook_id and signatures and timestamp.isascii() and timestamp.isdigit() and len(timestamp) < 20):
