@@ -42,7 +42,7 @@ async fn check_response_and_headers_report_the_buckets_state() {
     assert_eq!(first.header("ratelimit-limit"), Some("20"));
     assert_eq!(first.header("ratelimit-remaining"), Some("19"));
     assert_eq!(first.header("ratelimit-policy"), Some(r#""api";q=20;w=10"#));
-    assert_eq!(first.header("ratelimit"), Some(r#""api";r=19;t=1"#));
+    assert_eq!(first.header("ratelimit"), Some(r#""api";r=19;t=1;a=19;w=1"#));
     assert_eq!(first.header("retry-after"), None);
     assert!(first.header("x-request-id").is_some());
 
@@ -60,7 +60,7 @@ async fn check_response_and_headers_report_the_buckets_state() {
 async fn ratelimit_header_t_is_the_time_until_the_next_token() {
     let cluster = Cluster::builder().data_shards(1).start().await;
     let t = |answer: &ApiResponse| -> u64 {
-        answer.header("ratelimit").unwrap().rsplit_once(";t=").unwrap().1.parse().unwrap()
+        answer.header("ratelimit").unwrap().rsplit_once(";w=").unwrap().1.parse().unwrap()
     };
     let bucket = json!({ "rate": "1/d", "burst": 100, "on_unavailable": "deny", "timeout_ms": 2000 });
     let window =

@@ -22,7 +22,7 @@ const STRUCTURED_HEADERS: [(&str, &str); 2] = [
     (
         "RateLimit",
         "the remaining tokens r of each policy, and the seconds t until it has more (0 if its bucket is full): \
-         \"api\";r=19;t=1",
+         \"api\";r=19;t=1;a=19;w=1",
     ),
 ];
 

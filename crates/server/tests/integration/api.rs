@@ -36,7 +36,7 @@ async fn an_allowed_check_is_200_with_results_and_headers() {
     assert_eq!(answer.header("ratelimit-limit"), Some("20"));
     assert_eq!(answer.header("ratelimit-remaining"), Some("19"));
     assert_eq!(answer.header("ratelimit-policy"), Some(r#""api";q=20;w=10"#));
-    assert_eq!(answer.header("ratelimit"), Some(r#""api";r=19;t=1"#));
+    assert_eq!(answer.header("ratelimit"), Some(r#""api";r=19;t=1;a=19;w=1"#));
     assert_eq!(answer.header("retry-after"), None);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let reset: u64 = answer.header("ratelimit-reset").unwrap().parse().unwrap();
@@ -60,7 +60,7 @@ async fn denied_check_is_429_with_results_and_problem_details() {
     assert_eq!(answer.json()["allowed"], false);
     assert_eq!(answer.json()["retry_after_ms"], 1_235);
     assert_eq!(answer.header("retry-after"), Some("2"));
-    assert_eq!(answer.header("ratelimit"), Some(r#""api";r=0;t=2"#));
+    assert_eq!(answer.header("ratelimit"), Some(r#""api";r=0;t=2;a=0;w=2"#));
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn retry_after_is_at_least_one_second_and_absent_when_no_wait_helps() {
     assert_eq!(answer.json()["results"][1]["retry_after_ms"], Value::Null);
     assert_eq!(answer.header("ratelimit-limit"), Some("0"));
     assert_eq!(answer.header("ratelimit-reset"), None, "a key that is denied by name is never full again");
-    assert_eq!(answer.header("ratelimit"), Some(r#""api";r=0;t=2, "ip";r=0"#));
+    assert_eq!(answer.header("ratelimit"), Some(r#""api";r=0;t=2;a=0;w=2, "ip";r=0;a=0"#));
 }
 
 #[tokio::test]
@@ -140,7 +140,10 @@ async fn headers_describe_the_policy_nearest_to_its_limit_and_list_each_policy_o
     assert_eq!(answer.header("ratelimit-policy"), Some(r#""a";q=1000;w=10, "b";q=1000000000000;w=1"#));
     // A time that overflows microseconds, and a number of more than 15 digits, are clamped to what a structured field
     // can hold.
-    assert_eq!(answer.header("ratelimit"), Some(r#""a";r=100;t=1, "b";r=1000;t=999999999999999"#));
+    assert_eq!(
+        answer.header("ratelimit"),
+        Some(r#""a";r=100;t=1;a=100;w=1, "b";r=1000;t=999999999999999;a=1000;w=999999999999999"#)
+    );
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The rate-limit headers in the response to a check. The three conventional ones describe a single policy: on a denial
 //! the one with the longest wait, and otherwise the one nearest to its limit. The structured fields of
-//! <https://datatracker.ietf.org/doc/draft-ietf-httpapi-ratelimit-headers/10/> have one item per policy.
+//! <https://datatracker.ietf.org/doc/draft-ietf-httpapi-ratelimit-headers/12/> have one item per policy. `r` and `t` are
+//! the names of `a` and `w` up to draft 11, which deployed clients read.
 
 use std::{
     cmp::Ordering,
@@ -37,7 +38,7 @@ pub fn write_rate_limit_headers(
     let Some((_, reported)) = per_policy.iter().copied().reduce(|a, b| if precedes(b.1, a.1) { b } else { a }) else {
         return;
     };
-    let mut text = HeaderValueBuffer(BytesMut::with_capacity(32 + 96 * per_policy.len()));
+    let mut text = HeaderValueBuffer(BytesMut::with_capacity(32 + 128 * per_policy.len()));
     headers.insert(LIMIT, text.push_number("", reported.limit).take_value());
     headers.insert(REMAINING, text.push_number("", reported.remaining).take_value());
     if !is_denied_by_override(reported) {
@@ -53,8 +54,14 @@ pub fn write_rate_limit_headers(
     headers.insert(POLICY, text.take_value());
     for (name, result) in &per_policy {
         text.begin_item(name).push_number(";r=", clamp_integer(result.remaining));
-        if !is_denied_by_override(result) {
-            text.push_number(";t=", clamp_seconds(result.until_next_token_us()));
+        let wait_s = (!is_denied_by_override(result)).then(|| clamp_seconds(result.until_next_token_us()));
+        if let Some(wait_s) = wait_s {
+            text.push_number(";t=", wait_s);
+        }
+        text.push_number(";a=", clamp_integer(result.remaining));
+        if let Some(wait_s) = wait_s {
+            // Clients divide the quota by its window.
+            text.push_number(";w=", wait_s.max(1));
         }
     }
     headers.insert(RATE_LIMIT, text.take_value());
