@@ -173,11 +173,12 @@ def event_types():
         svix.refuses("event_type.create", name, name="x", description="", **{name: value})
         for call in ["event_type.upsert", "event_type.patch"]:
             svix.refuses(call, name, "old", description="", **{name: value})
-    svix.refuses("event_type.list", "archive_status", archive_status="archived")
     svix("event_type.create", name="a", description="", schemas={"1": {"examples": [{"n": 0}, {"n": 1}]}})
     svix("event_type.create", name="b", description="")
     pages("event_type.list", ordered=True)
     assert (names(), names(include_archived=True)) == (["a", "b"], ["a", "b", "old"])
+    by_status = [names(archive_status=status, include_archived=True) for status in ["active", "archived", "all"]]
+    assert by_status == [["a", "b"], ["old"], ["a", "b", "old"]], by_status
     assert [bool(svix("event_type.list", with_content=flag).data[0].schemas) for flag in [False, True]] == [False, True]
     svix("event_type.delete", "old", expunge=True)
     gone("event_type.get", "old")

@@ -122,6 +122,7 @@ fn upsert_response((event_type, created): (EventTypeView, bool)) -> Response {
         IteratorQuery,
         ("order" = Option<String>, Query, description = "ascending (default) or descending"),
         ("include_archived" = Option<bool>, Query, description = "include archived event types; default false"),
+        ("archive_status" = Option<String>, Query, description = "active, archived or all; it replaces `include_archived`"),
         ("with_content" = Option<bool>, Query, description = "include schemas; default false")
     ),
     responses(
@@ -139,12 +140,19 @@ pub async fn list_event_types(
     let (cursor, backwards) =
         parameters.parse_cursor(|text| Name::parse(text.strip_prefix(CURSOR_ESCAPE).unwrap_or(text)).ok());
     let descending = parameters.parse_is_descending(false);
-    let include_archived = parameters.parse_bool("include_archived", false);
+    let by_default = (true, parameters.parse_bool("include_archived", false));
+    let status = parameters.parse_with("archive_status", "active, archived or all", |value| match value {
+        "active" => Some((true, false)),
+        "archived" => Some((false, true)),
+        "all" => Some((true, true)),
+        _ => None,
+    });
+    let (include_active, include_archived) = status.unwrap_or(by_default);
     let with_content = parameters.parse_bool("with_content", false);
     let limit = parameters.parse_limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
     let mut found: ListPage<EventTypeView, Name> = run_query(&services, parameters.finish(query)?, deadline).await?;
-    found.items.retain(|event_type| caller.may_see_event_type(&event_type.spec));
+    found.items.retain(|it| (include_active || it.spec.archived) && caller.may_see_event_type(&it.spec));
     let text = |name: Name| escape_cursor(name.as_str());
     let out = |found| to_event_type_out(found, with_content);
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
