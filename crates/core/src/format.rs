@@ -45,6 +45,12 @@ pub enum Capability {
     PacedClosing,
     /// An attempt that got a 429 has its `Retry-After`.
     WaitsOfRefusals,
+    /// A test message is redelivered only to the endpoint that it was sent to.
+    TestsOfOneEndpoint,
+    /// An ordering queue names the exhausted message that blocks it.
+    BlockingMessages,
+    /// Routes receive from Adyen, Mailgun, SendGrid and Zoom.
+    MoreProviders,
 }
 
 impl Capability {

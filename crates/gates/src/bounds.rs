@@ -58,3 +58,8 @@ pub const CLAIMS_BYTES_MAX: usize = 1 << 10;
 
 /// An edit of a gate is checked against about this many waiting events of an inbox. Each is read with its payload.
 pub const EVENTS_CHECKED_MAX: usize = 1_000;
+
+/// A gate reads up to this much of a body to find rate-limit keys, even if `gates.max_body_bytes` is lower.
+pub const KEYS_BODY_BYTES_MIN: usize = 64 << 10;
+/// The most bytes that are buffered of a request's `stream_options`, or of a streamed event that may report the usage.
+pub const USAGE_TEXT_BYTES_MAX: usize = 8 << 10;

@@ -5,7 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts as Head};
+use axum::http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header::HOST, request::Parts as Head,
+};
 use onceward_core::{
     gates::{CostSource, GateSpec},
     idempotency::{Account, RecordState},
@@ -13,6 +15,8 @@ use onceward_core::{
     system::Gate,
 };
 use onceward_http::{
+    call::{body_too_large_problem, require_uncompressed},
+    check_host,
     json::{BoundedMap, Field, Validator, object, read_object, truncate_for_error},
     problem::{Code, Problem},
 };
@@ -24,13 +28,16 @@ use utoipa::ToSchema;
 
 use crate::{
     Gateway,
+    bounds::KEYS_BODY_BYTES_MIN,
     definition::{not_found, parse_gate_name, policies, response::warnings},
     hazards,
     request::{
+        connection,
         context::{RequestContext, check_limits},
         cors::CorsDecision,
         idempotency_key,
         parts::RequestAddresses,
+        uncharged,
     },
 };
 
@@ -45,6 +52,7 @@ pub struct ExplainBody {
     /// With the query: `/payments?dry=1`.
     #[schema(value_type = String)]
     path: Field<String>,
+    /// The values by name. Repeat a name to send that header twice.
     #[schema(value_type = Object, required = false)]
     headers: Field<BoundedMap<String, HEADERS_MAX>>,
     /// Needed if a limit's key uses part of it.
@@ -121,11 +129,10 @@ pub async fn explain_request(
     deadline: Instant,
 ) -> Result<ExplanationBody, Problem> {
     parse_gate_name(gate)?;
-    let (head, body, client) = parse(body)?;
+    let (mut head, body, client) = parse(body)?;
     let gates =
         gateway.services.node.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.get_by_name(gate).ok_or_else(|| not_found(gate))?;
-    let sender = RequestAddresses::new(&gateway.services.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
     let used = policies_of_gate(&gateway.services, gate);
     let mismatches = gate.spec.policy_mismatches(&used, |_| true);
@@ -133,7 +140,7 @@ pub async fn explain_request(
     said.warnings.extend(mismatches.warnings);
     said.warnings.extend(policies::unmatchable_key_warnings(gateway, gate, &used));
     said.warnings.extend(hazards::of_spec(gateway, &gate.spec));
-    match (DryRun { gateway, gates: &gates, gate, deadline }).simulate(&head, sender, &body, &mut said).await {
+    match (DryRun { gateway, gates: &gates, gate, deadline }).simulate(&mut head, client, &body, &mut said).await {
         Ok(detail) => said.detail = detail,
         Err(problem) => {
             said.status = Some(problem.status.as_u16());
@@ -162,6 +169,9 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
     }
     let headers = validator.optional(body.headers, path("headers"), "an object of strings by name").unwrap_or_default();
     let mut map = HeaderMap::new();
+    if headers.count > HEADERS_MAX {
+        validator.reject("headers", format!("may have at most {HEADERS_MAX} members"));
+    }
     for (name, value) in headers.into_vec_if_within_limit().unwrap_or_default() {
         let at = || format!("headers[{:?}]", truncate_for_error(&name));
         let Some(value) = validator.required(value, at, "a string") else { continue };
@@ -193,15 +203,29 @@ impl DryRun<'_> {
     /// itself would respond.
     async fn simulate(
         &self,
-        head: &Head,
-        sender: RequestAddresses,
+        head: &mut Head,
+        client: IpAddr,
         body: &str,
         said: &mut ExplanationBody,
     ) -> Result<String, Problem> {
+        if connection::is_grpc(&head.headers) {
+            return Err(connection::grpc_problem());
+        }
+        // The gate is named already, so the request needs no host.
+        if head.headers.contains_key(HOST) {
+            check_host(&Request::from_parts(head.clone(), ()))?;
+        }
         if CorsDecision::for_request(&self.gate.spec, head).preflight_headers(head).is_some() {
             said.status = Some(StatusCode::NO_CONTENT.as_u16());
             return Ok("the gate answers this preflight itself".to_owned());
         }
+        connection::strip_connection_headers(&mut head.headers)?;
+        if !connection::decrement_max_forwards(head) {
+            said.status = Some(StatusCode::NO_CONTENT.as_u16());
+            return Ok("the gate responds itself, because Max-Forwards is 0".to_owned());
+        }
+        let (head, bytes_max) = (&*head, self.gateway.settings.max_body_bytes as usize);
+        let sender = RequestAddresses::new(&self.gateway.services.frontend.settings, client, head);
         let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
         let mut matched = context.match_route()?;
         matched.has_body_for_shadows = true;
@@ -210,11 +234,24 @@ impl DryRun<'_> {
         said.route = number.map(|number| ExplainedRoute { number, path: matched.route.path.to_string() });
         if let Some(receive) = &matched.route.receive {
             let inbox = &receive.inbox;
+            if head.method != Method::POST {
+                let problem = Problem::invalid("a webhook must be a POST").with_status(StatusCode::METHOD_NOT_ALLOWED);
+                let summary = "if its verify token is right, the gate responds with its challenge";
+                return receive.verify_token.as_ref().map(|_| summary.to_owned()).ok_or(problem);
+            }
             return Ok(format!(
                 "if its signature is right, the gate stores it in the inbox {inbox}, and hands it to the API later"
             ));
         }
+        if matched.reads_whole_body() && body.len() > bytes_max.max(KEYS_BODY_BYTES_MIN) {
+            return Err(body_too_large_problem(bytes_max.max(KEYS_BODY_BYTES_MIN)));
+        }
+        if matched.reads_body() {
+            require_uncompressed(&head.headers)?;
+        }
+        uncharged::reject_free_websocket(&matched, &head.headers)?;
         let plan = context.plan_checks(&matched, body.as_bytes()).await?;
+        uncharged::reject_background_call(&matched, body.as_bytes())?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
         let options = |at: usize| plan.limits.get(at).map(|limit| &limit.options);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
@@ -242,7 +279,7 @@ impl DryRun<'_> {
         match matched.idempotency().and(plan.account) {
             Some(account) => {
                 let gate = &context.gate.spec;
-                self.explain_idempotency_key(gate, matched.requires_idempotency_key(), account, head)
+                self.explain_idempotency_key(gate, matched.requires_idempotency_key(), account, (head, body))
                     .await
                     .map_err(|it| idempotency_key::with_key_header_name(gate, it))
             }
@@ -255,12 +292,16 @@ impl DryRun<'_> {
         gate: &GateSpec,
         is_required: bool,
         account: Account,
-        head: &Head,
+        (head, body): (&Head, &str),
     ) -> Result<String, Problem> {
         let header = gate.key_header();
         let Some(key) = idempotency_key::key_of(gate, &head.headers, is_required)? else {
             return Ok(format!("the API gets the request, which has no {header}"));
         };
+        connection::reject_upgrade(&head.headers)?;
+        if body.len() > self.gateway.settings.max_body_bytes as usize {
+            return Err(body_too_large_problem(self.gateway.settings.max_body_bytes as usize));
+        }
         let record = self.gateway.services.node.get_record(account, key, self.deadline).await?;
         match record.map(|record| record.state) {
             None => Ok(format!("the API gets the request, once for this {header}")),

@@ -10,9 +10,6 @@ pub const EXPLAIN_BODY_BYTES_MAX: usize = 2 << 20;
 /// this time.
 pub const STREAM_AFTER: Duration = Duration::from_secs(1);
 
-/// A gate reads up to this much of a body to find rate-limit keys, even if `gates.max_body_bytes` is lower.
-pub const KEYS_BODY_BYTES_MIN: usize = 64 << 10;
-
 /// How long a retry waits for the running request with the same idempotency key. After that, the client has to retry
 /// again.
 pub const RETRY_WAIT_MS: u64 = 5_000;
@@ -38,5 +35,3 @@ pub const BYTES_PER_LLM_TOKEN: u64 = 4;
 /// The most bytes of a response that a gate reads after its client has disconnected. The longest LLM completions have a
 /// few MB of events.
 pub const BACKGROUND_READ_BYTES_MAX: usize = 64 << 20;
-/// The most bytes that are buffered of a request's `stream_options`, or of a streamed event that may report the usage.
-pub const USAGE_TEXT_BYTES_MAX: usize = 8 << 10;

@@ -376,7 +376,7 @@ async fn read_without_timeout(
     Ok(reservation.finish(bytes))
 }
 
-fn body_too_large_problem(max: usize) -> Problem {
+pub fn body_too_large_problem(max: usize) -> Problem {
     Problem::new(Code::TooLarge, format!("the body is over {max} bytes; nothing was done"))
 }
 

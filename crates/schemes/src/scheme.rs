@@ -29,8 +29,23 @@ const TOLERANCE_S_MAX: u64 = 86_400;
 /// The largest JSON of a user-defined scheme. It is small because it is parsed for each request.
 const SCHEME_BYTES_MAX: usize = 2 << 10;
 
-static PRESETS: LazyLock<BTreeMap<String, SigningScheme>> =
-    LazyLock::new(|| serde_json::from_str(include_str!("presets.json")).expect("a test reads the presets"));
+static PRESETS: LazyLock<BTreeMap<String, SigningScheme>> = LazyLock::new(|| {
+    let mut presets: BTreeMap<String, SigningScheme> =
+        serde_json::from_str(include_str!("presets.json")).expect("a test reads the presets");
+    for (name, special) in SPECIAL_PROVIDERS {
+        presets.get_mut(name).expect("it has a preset").special = Some(special);
+    }
+    presets
+});
+const SPECIAL_PROVIDERS: [(&str, SpecialProvider); 4] = [
+    ("adyen", SpecialProvider::Adyen),
+    ("mailgun", SpecialProvider::Mailgun),
+    ("sendgrid", SpecialProvider::Sendgrid),
+    ("zoom", SpecialProvider::Zoom),
+];
+/// What precedes the point in the DER form of a P-256 public key (RFC 5480).
+const P256_PREFIX: &[u8] =
+    b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
 /// Pairs of a provider and the preset whose scheme it shares.
 const ALIASES: [(&str, &str); 4] = [
     ("gitlab", "standard-webhooks"),
@@ -89,6 +104,44 @@ pub struct SigningScheme {
     /// The name of a JSON field that counts the provider's attempts. Its value is left out when the body is hashed.
     pub attempt_member: Option<String>,
     pub handshake: Option<Handshake>,
+    #[serde(skip)]
+    pub special: Option<SpecialProvider>,
+}
+
+/// A provider that needs more than a user-defined scheme can say.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpecialProvider {
+    /// It signs a payment's fields within the body, or else the whole body in a header. It expects `[accepted]`.
+    Adyen,
+    /// It signs a time and a token within the body.
+    Mailgun,
+    /// It signs with ECDSA, so its signature can't be made anew.
+    Sendgrid,
+    /// It verifies a URL with a challenge, whose HMAC it expects.
+    Zoom,
+}
+
+/// A decoded secret.
+#[derive(Debug, Clone)]
+pub enum SchemeKey {
+    Hmac(hmac::Key),
+    /// The point of a public key on the curve P-256.
+    Ecdsa(Vec<u8>),
+}
+
+impl SchemeKey {
+    /// Returns the HMAC of a text, or nothing for a public key.
+    pub fn hmac(&self, text: &[u8]) -> Vec<u8> {
+        match self {
+            SchemeKey::Hmac(key) => hmac::sign(key, text).as_ref().to_vec(),
+            SchemeKey::Ecdsa(_) => Vec::new(),
+        }
+    }
+
+    /// Returns a key for another purpose, which is the HMAC of that purpose's label.
+    pub fn derive(&self, label: &[u8]) -> SchemeKey {
+        SchemeKey::Hmac(hmac::Key::new(hmac::HMAC_SHA256, &self.hmac(label)))
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
@@ -257,8 +310,13 @@ impl SigningScheme {
         self.tolerance_s.unwrap_or(TOLERANCE_S_DEFAULT)
     }
 
-    /// Decodes a secret into an HMAC key. The error completes "the secret …".
-    pub fn decode_key(&self, secret: &[u8]) -> Result<hmac::Key, &'static str> {
+    /// Decodes a secret into a key. The error completes "the secret …".
+    pub fn decode_key(&self, secret: &[u8]) -> Result<SchemeKey, &'static str> {
+        if self.special == Some(SpecialProvider::Sendgrid) {
+            let point = BASE64.decode(secret).ok().and_then(|der| Some(der.strip_prefix(P256_PREFIX)?.to_vec()));
+            let key = point.filter(|point| point.len() == 65).map(SchemeKey::Ecdsa);
+            return key.ok_or("must be SendGrid's verification key, which begins with MFkw");
+        }
         self.token.iter().try_for_each(|token| token.validate_secret(secret))?;
         let key = match self.key {
             KeyEncoding::Text => secret.to_vec(),
@@ -278,7 +336,7 @@ impl SigningScheme {
             HashAlgorithm::Sha256 => hmac::HMAC_SHA256,
             HashAlgorithm::Sha512 => hmac::HMAC_SHA512,
         };
-        Ok(hmac::Key::new(algorithm, &key))
+        Ok(SchemeKey::Hmac(hmac::Key::new(algorithm, &key)))
     }
 }
 
@@ -385,7 +443,8 @@ mod tests {
 
     #[test]
     fn presets_pass_scheme_validation() {
-        assert!(PRESETS.values().all(|scheme| scheme.validate().is_ok()));
+        let mut with_headers = PRESETS.values().filter(|scheme| scheme.special != Some(SpecialProvider::Mailgun));
+        assert!(with_headers.all(|scheme| scheme.validate().is_ok()));
         assert!(
             ALIASES.iter().all(|(alias, _)| SigningScheme::resolve(&SignedBy::Provider((*alias).to_owned())).is_ok())
         );

@@ -27,6 +27,8 @@ impl SigningScheme {
             || !self.subscriber.is_empty();
         if self.token.is_some() {
             Err("sends its secret instead of a signature; put that into the endpoint's headers")
+        } else if self.special.is_some() {
+            Err("is only for receiving; describe its signature as a scheme")
         } else if self.signs(&SignedPart::Form) {
             Err("signs a form, but deliveries are JSON")
         } else if only_receives && matches!(signed_by, SignedBy::Scheme(_)) {

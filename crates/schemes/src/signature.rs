@@ -3,11 +3,14 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use hyper::http::{HeaderMap, HeaderName, HeaderValue};
-use ring::{digest, hmac};
+use ring::{
+    digest, hmac,
+    signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey},
+};
 use subtle::ConstantTimeEq;
 use url::{Position, Url, form_urlencoded};
 
-use super::scheme::{SignedPart, SigningScheme};
+use super::scheme::{SchemeKey, SignedPart, SigningScheme, SpecialProvider};
 
 /// The most fields in a signed form. It is bounded because they have to be sorted before the signature can be checked.
 const FORM_FIELDS_MAX: usize = 1_000;
@@ -28,6 +31,12 @@ pub struct SignatureHeaders<'h> {
     signatures: Vec<Vec<u8>>,
     timestamp: Option<(&'h str, u64)>,
     pub id: Option<&'h str>,
+}
+
+impl SignatureHeaders<'_> {
+    pub fn timestamp_s(&self) -> Option<u64> {
+        self.timestamp.map(|(_, at_s)| at_s)
+    }
 }
 
 /// The parts of a request that a signature covers, besides headers.
@@ -67,7 +76,7 @@ impl SigningScheme {
         &self,
         claimed: &SignatureHeaders<'_>,
         content: SignedContent<'_>,
-        keys: &[hmac::Key],
+        keys: &[SchemeKey],
         now_s: u64,
     ) -> Result<Vec<usize>, VerifyError> {
         let form = self.canonical_form(content)?;
@@ -75,11 +84,9 @@ impl SigningScheme {
         let other_url = toggle_url_port(content.public_url);
         let mut matching = Vec::new();
         for public_url in [content.public_url].into_iter().chain(other_url.as_deref()) {
+            let parts = self.signed_parts(SignedContent { public_url, ..content }, (timestamp, id, &form));
             for (number, key) in keys.iter().enumerate() {
-                let expected = self.compute_hmac(key, SignedContent { public_url, ..content }, (timestamp, id, &form));
-                let position =
-                    claimed.signatures.iter().position(|signature| signature.ct_eq(expected.as_ref()).into());
-                matching.extend(position.map(|position| (position, number)));
+                matching.extend(find_signature(key, &parts, &claimed.signatures).map(|position| (position, number)));
             }
         }
         matching.sort_unstable();
@@ -90,21 +97,31 @@ impl SigningScheme {
                 "the signature fits none of the route's secrets, or {other_cause}"
             )));
         }
-        match claimed.timestamp {
-            Some((_, at_s)) if at_s.abs_diff(now_s) > self.tolerance_s() => Err(VerifyError::Time(format!(
-                "the signature is right, but its time is {} s {} this node's clock; {} s are allowed",
-                at_s.abs_diff(now_s),
-                if at_s < now_s { "behind" } else { "ahead of" },
-                self.tolerance_s()
-            ))),
-            _ => Ok(matching.into_iter().map(|(_, number)| number).collect()),
+        claimed.timestamp.map_or(Ok(()), |(_, at_s)| self.check_time(at_s, now_s))?;
+        Ok(matching.into_iter().map(|(_, number)| number).collect())
+    }
+
+    pub(crate) fn check_time(&self, at_s: u64, now_s: u64) -> Result<(), VerifyError> {
+        if at_s.abs_diff(now_s) <= self.tolerance_s() {
+            return Ok(());
         }
+        Err(VerifyError::Time(format!(
+            "the signature is right, but its time is {} s {} this node's clock; {} s are allowed",
+            at_s.abs_diff(now_s),
+            if at_s < now_s { "behind" } else { "ahead of" },
+            self.tolerance_s()
+        )))
+    }
+
+    /// Returns whether the upstream gets the provider's own signature, because only the provider can make one.
+    fn keeps_signature(&self) -> bool {
+        self.special == Some(SpecialProvider::Sendgrid)
     }
 
     /// Empties the headers that [`Self::sign`] fills, so that no signature is stored.
     pub fn clear_signature(&self, headers: &mut HeaderMap) {
         for name in self.signature_header.iter().chain(&self.timestamp_header) {
-            if headers.contains_key(name) {
+            if headers.contains_key(name) && !self.keeps_signature() {
                 headers.insert(name, HeaderValue::from_static(""));
             }
         }
@@ -116,14 +133,18 @@ impl SigningScheme {
         &self,
         headers: &mut HeaderMap,
         content: SignedContent<'_>,
-        keys: &[hmac::Key],
+        keys: &[SchemeKey],
         now_s: u64,
     ) -> Result<(), VerifyError> {
+        if self.keeps_signature() {
+            return Ok(());
+        }
         let (timestamp, form) = (self.timestamp_format().format(now_s), self.canonical_form(content)?);
         let id = consistent_header(headers, &self.id_header)?.unwrap_or_default();
-        let signatures = keys.iter().take(if self.separator.is_some() { keys.len() } else { 1 }).map(|key| {
-            let signature = self.encoding.encode(self.compute_hmac(key, content, (&timestamp, id, &form)).as_ref());
-            format!("{}{signature}", self.signature_prefix)
+        let parts = self.signed_parts(content, (&timestamp, id, &form));
+        let signatures = keys.iter().take(if self.separator.is_some() { keys.len() } else { 1 }).filter_map(|key| {
+            let SchemeKey::Hmac(key) = key else { return None };
+            Some(format!("{}{}", self.signature_prefix, self.encoding.encode(compute_hmac(key, &parts).as_ref())))
         });
         let entries = self.timestamp_prefix.iter().map(|prefix| format!("{prefix}{timestamp}")).chain(signatures);
         let entries = entries.collect::<Vec<_>>().join(&String::from_iter(self.separator));
@@ -138,24 +159,21 @@ impl SigningScheme {
         Ok(())
     }
 
-    fn compute_hmac(
-        &self,
-        key: &hmac::Key,
-        content: SignedContent<'_>,
-        (timestamp, id, form): (&str, &str, &str),
-    ) -> hmac::Tag {
-        let mut context = hmac::Context::with_key(key);
-        for part in &self.signed {
-            match part {
-                SignedPart::Text(text) => context.update(text.as_bytes()),
-                SignedPart::Body => context.update(content.body),
-                SignedPart::Timestamp => context.update(timestamp.as_bytes()),
-                SignedPart::Id => context.update(id.as_bytes()),
-                SignedPart::Url => context.update(self.signed_url(content).as_bytes()),
-                SignedPart::Form => context.update(form.as_bytes()),
-            }
-        }
-        context.sign()
+    /// Returns the parts of the text that is signed.
+    fn signed_parts<'p>(
+        &'p self,
+        content: SignedContent<'p>,
+        (timestamp, id, form): (&'p str, &'p str, &'p str),
+    ) -> Vec<Cow<'p, [u8]>> {
+        let bytes = |part: &'p SignedPart| match part {
+            SignedPart::Text(text) => text.as_bytes().into(),
+            SignedPart::Body => content.body.into(),
+            SignedPart::Timestamp => timestamp.as_bytes().into(),
+            SignedPart::Id => id.as_bytes().into(),
+            SignedPart::Url => self.signed_url(content).into_bytes().into(),
+            SignedPart::Form => form.as_bytes().into(),
+        };
+        self.signed.iter().map(bytes).collect()
     }
 
     fn signed_url(&self, content: SignedContent<'_>) -> String {
@@ -186,6 +204,26 @@ impl SigningScheme {
         }
         let fields: BTreeSet<(Cow<'_, str>, Cow<'_, str>)> = form_urlencoded::parse(body).collect();
         Ok(fields.into_iter().flat_map(|(name, value)| [name, value]).collect())
+    }
+}
+
+fn compute_hmac(key: &hmac::Key, parts: &[Cow<'_, [u8]>]) -> hmac::Tag {
+    let mut context = hmac::Context::with_key(key);
+    parts.iter().for_each(|part| context.update(part));
+    context.sign()
+}
+
+/// Returns the index of the first signature that this key has made of the text.
+fn find_signature(key: &SchemeKey, parts: &[Cow<'_, [u8]>], signatures: &[Vec<u8>]) -> Option<usize> {
+    match key {
+        SchemeKey::Hmac(key) => {
+            let expected = compute_hmac(key, parts);
+            signatures.iter().position(|signature| signature.ct_eq(expected.as_ref()).into())
+        }
+        SchemeKey::Ecdsa(point) => {
+            let (key, text) = (UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, point), parts.concat());
+            signatures.iter().position(|signature| key.verify(&text, signature).is_ok())
+        }
     }
 }
 

@@ -9,12 +9,14 @@ pub mod receive;
 pub mod response;
 mod successors;
 
+use onceward_core::{format::Capability, gates::SignedBy};
 use onceward_core::{
     gates::{GateName, GateSpec, PathPattern},
     limits::FieldError,
     system::Gate,
 };
 use onceward_http::problem::Problem;
+use onceward_schemes::scheme::SigningScheme;
 use onceward_shard::GateTable;
 use receive::{SecretContext, SecretMasker};
 
@@ -50,7 +52,14 @@ pub fn parse_gate(
 ) -> Result<WrittenGate, Problem> {
     let here = gateway.services.node.local_gates();
     let secrets = SecretContext { vault: &gateway.services.vault, stored, masks: secret_masker(here.as_deref()) };
-    body::parse(&gateway.upstreams, secrets, name, json)
+    let (written, format) = (body::parse(&gateway.upstreams, secrets, name, json)?, gateway.services.node.format());
+    let is_special = |it: &SignedBy| SigningScheme::resolve(it).is_ok_and(|scheme| scheme.special.is_some());
+    if !format.supports(Capability::MoreProviders)
+        && written.gate.spec.receiving_routes().any(|(_, spec)| is_special(&spec.signed_by))
+    {
+        return Err(Problem::needs_upgrade("this provider", Capability::MoreProviders.format(), format));
+    }
+    Ok(written)
 }
 
 /// Returns warnings about the secrets that an edit of a gate adds or removes.

@@ -37,8 +37,8 @@ const RATE_MAX: u64 = 1_000_000;
 #[schema(as = GateReceive)]
 pub struct ReceiveBody {
     /// `stripe`, `github`, `shopify`, `slack`, `paddle`, `twilio`, `meta`, `whatsapp`, `standard-webhooks`, `svix`,
-    /// `gitlab`, `onceward`, `hubspot`, `zendesk`, `telegram`, `postmark` or `gitlab-token`. Required, unless there is
-    /// `scheme`.
+    /// `gitlab`, `onceward`, `hubspot`, `zendesk`, `zoom`, `adyen`, `mailgun`, `sendgrid`, `telegram`, `postmark` or
+    /// `gitlab-token`. Required, unless there is `scheme`.
     #[schema(value_type = String, required = false)]
     provider: Field<String>,
     /// How any other provider signs with HMAC, or where it sends its secret token.

@@ -1,6 +1,7 @@
 //! Finds the writes after which a provider's retry would go to another inbox than the one with its event's id, and so
 //! reach the upstream a second time.
 
+use axum::http::HeaderMap;
 use onceward_core::{
     format::Capability,
     gates::{GateSpec, ReceiveSpec, RouteSpec},
@@ -124,6 +125,7 @@ fn may_accept(gateway: &Gateway, spec: &ReceiveSpec, event: &MessageView) -> boo
     };
     !gateway.services.node.format().supports(Capability::NamesOfSignatures)
         || names.is_empty()
+        || scheme.signs_in_body(&HeaderMap::new())
         || names.iter().any(|name| request["headers"].get(name.as_str()).is_some())
 }
 

@@ -9,9 +9,11 @@ use onceward_core::{
     webhooks::{SealedSecret, SecretPurpose},
 };
 use onceward_dispatch::Vault;
-use onceward_schemes::{scheme::SigningScheme, signature::VerifyError};
+use onceward_schemes::{
+    scheme::{SchemeKey, SigningScheme},
+    signature::VerifyError,
+};
 use onceward_shard::GateTable;
-use ring::hmac;
 use subtle::ConstantTimeEq;
 
 /// A route's scheme and decrypted secrets, for verifying and signing webhooks. `secrets` and `keys` have the same
@@ -19,7 +21,7 @@ use subtle::ConstantTimeEq;
 pub struct RouteSigner {
     pub scheme: Cow<'static, SigningScheme>,
     pub secrets: Vec<Bytes>,
-    pub keys: Vec<hmac::Key>,
+    pub keys: Vec<SchemeKey>,
     pub fingerprints: SecretFingerprints,
 }
 

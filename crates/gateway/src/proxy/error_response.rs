@@ -1,10 +1,11 @@
 //! The gate's own error responses, in a form that the upstream's existing clients and SDKs understand.
 
 use axum::{
-    http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header::CONTENT_TYPE},
+    http::{HeaderValue, Request, StatusCode, Version, header::CONTENT_TYPE},
     response::Response,
 };
 use onceward_core::gates::{RefusalTemplate, RefusalValues};
+use onceward_gates::request::connection::{NO_GRPC, grpc_problem, is_grpc};
 use onceward_http::problem::{Code, Problem, ProblemMembers, retry_after_seconds};
 use serde::Serialize;
 
@@ -14,7 +15,6 @@ const SHOULD_RETRY: [&str; 2] = ["stripe-should-retry", "x-should-retry"];
 /// its caller.
 const SDK_WAIT_MS_MAX: u64 = 60_000;
 
-const NO_GRPC: &str = "a gate does not pass gRPC on; put Envoy before the service and let it ask Onceward for limits";
 const GRPC_UNIMPLEMENTED: u16 = 12;
 
 #[derive(Serialize)]
@@ -86,7 +86,7 @@ pub fn reject_unsupported_protocol<B>(request: &Request<B>) -> Option<Response> 
         let status = StatusCode::HTTP_VERSION_NOT_SUPPORTED;
         return is_http2.then(|| respond(Problem::invalid("a gate speaks HTTP/1.1, not HTTP/2").with_status(status)));
     }
-    let problem = Problem::invalid(NO_GRPC).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE);
+    let problem = grpc_problem();
     let mut response = if is_http2 {
         // gRPC reports errors in the headers of a 200 response without a body.
         let mut response = Response::default();
@@ -99,10 +99,4 @@ pub fn reject_unsupported_protocol<B>(request: &Request<B>) -> Option<Response> 
     response.headers_mut().insert("grpc-status", HeaderValue::from(GRPC_UNIMPLEMENTED));
     response.headers_mut().insert("grpc-message", HeaderValue::from_static(NO_GRPC));
     Some(response)
-}
-
-/// Returns whether the request is gRPC. gRPC-Web doesn't count, because it is ordinary HTTP.
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let rest = headers.get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
-    matches!(rest, Some([] | [b'+' | b';', ..]))
 }

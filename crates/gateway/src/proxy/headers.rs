@@ -11,62 +11,15 @@ use axum::{
 };
 use onceward_core::idempotency::Account;
 use onceward_gates::request::{
-    headers::{HOP_BY_HOP, OWN_PREFIX, X_REAL_IP, is_always_removed, is_forwarding_header, list_elements},
+    connection::{END_TO_END, WEBSOCKET, connection_header_names, is_upgrade},
+    headers::{HOP_BY_HOP, OWN_PREFIX, X_REAL_IP, is_always_removed, is_forwarding_header},
     parts::RequestAddresses,
 };
-use onceward_http::{REQUEST_ID, problem::Problem};
+use onceward_http::REQUEST_ID;
 
-/// The headers for which the gate and the upstream must see the same value.
-const END_TO_END: [&str; 4] = ["host", "content-length", "authorization", "idempotency-key"];
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
-
-/// Returns the additional hop-by-hop headers that the `Connection` header names.
-fn connection_header_names(headers: &HeaderMap) -> Vec<HeaderName> {
-    let named = list_elements(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("close"));
-    let named = named.filter(|name| !HOP_BY_HOP.iter().any(|usual| name.eq_ignore_ascii_case(usual.as_str())));
-    named.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
-}
-
-/// Removes the request headers that `Connection` names, and rejects unsupported transfer codings. This runs first, so
-/// that the limits and the upstream see the same request.
-pub fn strip_connection_headers(headers: &mut HeaderMap) -> Result<(), Problem> {
-    if list_elements(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {
-        return Err(Problem::invalid("Transfer-Encoding must be chunked; name a compression in Content-Encoding")
-            .with_status(StatusCode::NOT_IMPLEMENTED));
-    }
-    for name in connection_header_names(headers) {
-        // Otherwise a client could strip a header that a proxy has added.
-        if is_forwarding_header(name.as_str()) || END_TO_END.contains(&name.as_str()) {
-            return Err(Problem::invalid(format!("the Connection header must not name {name}, which is for the API")));
-        }
-        headers.remove(name);
-    }
-    Ok(())
-}
-
-/// Decrements `Max-Forwards` of an OPTIONS or TRACE request. Returns false if the request must not be forwarded (RFC
-/// 9110, 7.6.2).
-pub fn decrement_max_forwards(head: &mut Head) -> bool {
-    if !matches!(head.method, Method::OPTIONS | Method::TRACE) {
-        return true;
-    }
-    let hops = head.headers.get(header::MAX_FORWARDS).and_then(|hops| hops.to_str().ok()?.parse::<u64>().ok());
-    if let Some(hops @ 1..) = hops {
-        head.headers.insert(header::MAX_FORWARDS, HeaderValue::from(hops - 1));
-    }
-    hops != Some(0)
-}
-
-/// Returns whether the client requests a WebSocket, the only upgrade that is forwarded. With h2c, it could send
-/// requests that the gate doesn't check.
-pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    let mut values = headers.get_all(header::UPGRADE).iter();
-    values.next().is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()))
-        && values.next().is_none()
-}
 
 /// Returns whether a server could confuse this header with one that the gate has read or removed. Many servers treat
 /// `_` in a header name as `-`.
@@ -184,6 +137,8 @@ mod tests {
     use std::net::IpAddr;
 
     use axum::http::Request;
+
+    use onceward_gates::request::connection::strip_connection_headers;
 
     use super::*;
 

@@ -43,7 +43,7 @@
 //! # Files
 //!
 //! - [`onceward_gates::request`]: steps 1 and 2, and the result of the check, which dry runs use too
-//! - [`long_bodies`]: the values for keys in a body that streams; [`json`]: the scanner for JSON that streams
+//! - [`long_bodies`]: the values for keys in a body that streams
 //! - [`leases`], [`usage`], [`resets`]: steps 3 and 6, LLM token counts, and clearing limits after a login
 //! - [`idempotency`]: steps 4 and 5 for requests with a key
 //! - [`onceward_gates::upstreams`]: the HTTP client and its timeouts
@@ -53,7 +53,6 @@
 pub(crate) mod error_response;
 pub(crate) mod headers;
 pub(crate) mod idempotency;
-mod json;
 mod leases;
 mod limit_headers;
 mod long_bodies;
@@ -87,14 +86,16 @@ use onceward_core::{
 };
 use onceward_gates::{
     Gateway,
+    bounds::KEYS_BODY_BYTES_MIN,
     request::{
+        connection,
         context::{RequestContext, gate_of, host_of, with_parser_guess_hint},
         cors::CorsDecision,
         fields,
         headers::method_overrides,
         idempotency_key,
         parts::RequestAddresses,
-        unguessable_id,
+        uncharged, unguessable_id,
     },
     traffic::RouteId,
     upstreams::{
@@ -120,9 +121,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, debug, error_span, warn};
-use usage::{BackgroundDetector, FieldFinder, IncludeUsageInjector};
-
-use crate::bounds::KEYS_BODY_BYTES_MIN;
+use usage::{FieldFinder, IncludeUsageInjector};
 
 /// The reverse proxy that handles all requests on the listener for gates.
 #[derive(Clone)]
@@ -265,8 +264,8 @@ impl ProxyState {
         if let Some(headers) = extras.cors.preflight_headers(&head) {
             return Ok((StatusCode::NO_CONTENT, headers).into_response());
         }
-        headers::strip_connection_headers(&mut head.headers)?;
-        if !headers::decrement_max_forwards(&mut head) {
+        connection::strip_connection_headers(&mut head.headers)?;
+        if !connection::decrement_max_forwards(&mut head) {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
         let sender = RequestAddresses::new(&self.gateway.services.frontend.settings, peer, &head);
@@ -293,23 +292,11 @@ impl ProxyState {
             };
         }
         let (mut body, read, late) = self.read_fields(&context, &mut matched, body).await?;
-        let is_free =
-            |matched: &RouteMatch<'_, '_>| matched.enforced_limits().any(|limit| limit.options.websocket_evades_cost());
-        if headers::is_upgrade(&head.headers) && is_free(&matched) {
-            let problem =
-                Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
-            return Err(with_parser_guess_hint(!is_free(&matched.without_guesses()), problem));
-        }
+        uncharged::reject_free_websocket(&matched, &head.headers)?;
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan_checks(&matched, text).await?;
         context.record_skipped_shadow_limits(&plan);
-        let background_refusal = || {
-            let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            with_parser_guess_hint(!matched.without_guesses().refuses_background_requests(), problem)
-        };
-        if matched.refuses_background_requests() && BackgroundDetector::default().push(text) {
-            return Err(background_refusal());
-        }
+        uncharged::reject_background_call(&matched, text)?;
         let mut taken = self.leases.admit(&context, &matched, &plan, &mut extras.limits).await;
         if let Err(refusal) = &taken
             && let Some(newer) = Box::pin(context.replan_after_denial(refusal, (&matched, text), &plan)).await?
@@ -340,8 +327,11 @@ impl ProxyState {
             }
             None => self.forward(&context, &matched, admitted).await,
         };
-        let answer =
-            if was_background.is_some_and(|was_refused| was_refused()) { Err(background_refusal()) } else { answer };
+        let answer = if was_background.is_some_and(|was_refused| was_refused()) {
+            Err(uncharged::background_problem(&matched))
+        } else {
+            answer
+        };
         let due = answer.as_ref().map(|answer| resets::commands_for(&plan, answer.status())).unwrap_or_default();
         if !due.is_empty() {
             Box::pin(resets::send(&self.gateway, due)).await;
@@ -451,7 +441,7 @@ impl ProxyState {
             && let Some((key, spec)) =
                 idempotency::key_and_settings(matched, &gate.spec, spec, &head.headers).map_err(blame)?
         {
-            idempotency::reject_upgrade(&head.headers).map_err(blame)?;
+            connection::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {
                 Some(read) => read,
                 None => read_body_bytes(body, body_bytes_max, context.reserve_body()).await.map_err(blame)?,
@@ -563,7 +553,7 @@ async fn call_upstream(
     request: Request<Body>,
     idle_timeout: Option<Duration>,
 ) -> Result<Response, UpstreamError> {
-    let is_upgrade = headers::is_upgrade(request.headers());
+    let is_upgrade = connection::is_upgrade(request.headers());
     let answer = upstreams.send_pooled(target, request).await?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
         return Err(UpstreamError::OutcomeUnknown);

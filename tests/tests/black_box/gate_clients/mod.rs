@@ -67,6 +67,13 @@ async fn the_official_sdks_of_providers_sign_incoming_webhooks_and_verify_forwar
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_official_sdks_accept_signatures_in_bodies_public_keys_and_challenges() {
+    require!(PYTHON, JAVASCRIPT);
+    let builder = Cluster::builder().data_shards(1).with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8"]);
+    run("standards", &mut builder.start().await, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paid_api_guide_exports_the_usage_of_the_official_sdk() {
     require!(JAVASCRIPT, "faketime");
     let clocks = WallClocks::new();

@@ -46,7 +46,7 @@ use tokio::{
 };
 use tracing::{error, warn};
 
-use super::{headers, leases::LeaseGuard};
+use super::leases::LeaseGuard;
 use crate::bounds::RETRY_WAIT_MS;
 
 /// The header with the attempt's fencing token. The upstream can store it with its writes, and recognise an earlier
@@ -121,14 +121,6 @@ pub async fn is_refused_retry(
     let Ok(Some(key)) = key_of(&context.gate.spec, &context.head.headers, false) else { return false };
     let record = context.gateway.services.node.get_record(account.clone(), key, Instant::now() + DEADLINE).await;
     matches!(record, Ok(Some(record)) if record.state == RecordState::Completed)
-}
-
-/// Rejects an idempotency key on a WebSocket upgrade, which has no response that could be stored.
-pub fn reject_upgrade(request: &HeaderMap) -> Result<(), Problem> {
-    match headers::is_upgrade(request) {
-        true => Err(Problem::invalid("an Idempotency-Key can't be used with upgrades to WebSocket")),
-        false => Ok(()),
-    }
 }
 
 impl IdempotentRequest {

@@ -17,6 +17,7 @@ use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
 use onceward_core::gates::RouteMatch;
+use onceward_gates::request::completions::BackgroundDetector;
 use onceward_gates::upstreams::UpstreamError;
 use onceward_http::problem::Problem;
 use tokio::{sync::oneshot, time::timeout};
@@ -25,7 +26,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{background_read::BackgroundReader, cost::CostTracker};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    proxy::usage::{BackgroundDetector, FieldFinder, IncludeUsageInjector},
+    proxy::usage::{FieldFinder, IncludeUsageInjector},
 };
 
 type PolledFrame = Option<Result<Frame<Bytes>, axum::Error>>;

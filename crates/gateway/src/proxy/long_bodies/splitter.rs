@@ -9,7 +9,7 @@ use onceward_gates::request::{
     multipart::unambiguous_boundary,
 };
 
-use crate::proxy::json::{JsonScanner, TokenKind};
+use onceward_gates::request::json_scanner::{JsonScanner, TokenKind};
 
 pub const FIELD_BYTES_MAX: usize = 8 << 10;
 

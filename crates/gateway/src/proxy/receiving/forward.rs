@@ -87,20 +87,26 @@ async fn forward(
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
     let signed = |mut target: String| {
-        let (mut headers, body) = (upstream_headers(&event, gate), &event.request.body);
+        let (mut headers, mut body) = (upstream_headers(&event, gate), event.request.body.clone());
+        let cannot_sign = |(VerifyError::Header(why) | VerifyError::Secret(why) | VerifyError::Time(why))| {
+            format!("the route's scheme can't sign it: {why}")
+        };
         match token {
             Some((location, secret)) => location.write(&mut headers, &mut target, secret),
+            None if signer.scheme.signs_in_body(&headers) => {
+                let stored = signer.scheme.parse_body_signature(&body).map_err(cannot_sign)?;
+                body = stored.signed_anew(&keys[0], event.timestamp_s).into();
+            }
             None => {
-                let content =
-                    SignedContent { public_url: spec.public_url.as_deref().unwrap_or_default(), target: &target, body };
-                signer.scheme.sign(&mut headers, content, &keys, event.timestamp_s).map_err(
-                    |(VerifyError::Header(why) | VerifyError::Secret(why) | VerifyError::Time(why))| {
-                        format!("the route's scheme can't sign it: {why}")
-                    },
-                )?;
+                let content = SignedContent {
+                    public_url: spec.public_url.as_deref().unwrap_or_default(),
+                    target: &target,
+                    body: &body,
+                };
+                signer.scheme.sign(&mut headers, content, &keys, event.timestamp_s).map_err(cannot_sign)?;
             }
         }
-        let (uri, body) = (target.parse::<Uri>().map_err(|_| "its path can't be requested")?, Body::from(body.clone()));
+        let (uri, body) = (target.parse::<Uri>().map_err(|_| "its path can't be requested")?, Body::from(body));
         headers::set_body_framing(&mut headers, &Method::POST, &body);
         Ok::<_, String>(build_request(&Method::POST, &uri, headers, body))
     };

@@ -6,7 +6,7 @@ use onceward_schemes::{scheme::SigningScheme, signature::SignedContent};
 
 use super::handshake;
 
-/// A secret that is valid as text, as base64 and as hexadecimal, so every scheme accepts it.
+/// A secret that is valid as text, as base64 and as hexadecimal.
 const SECRET: &[u8] = b"abcd0123";
 const NOW_S: u64 = 1_800_000_000;
 
@@ -25,7 +25,14 @@ pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], bod
         assert_eq!(token.read(&headers, &target).as_deref(), Ok(SECRET));
         return true;
     }
-    let keys = [scheme.decode_key(SECRET).expect("every scheme takes it")];
+    // SendGrid takes only a public key.
+    let Ok(keys) = scheme.decode_key(SECRET).map(|key| [key]) else { return false };
+    if scheme.signs_in_body(&headers) {
+        let Ok(stored) = scheme.parse_body_signature(body).map(|given| given.cleared()) else { return false };
+        let signed = scheme.parse_body_signature(&stored).expect("it has the same form").signed_anew(&keys[0], NOW_S);
+        assert!(scheme.parse_body_signature(&signed).and_then(|it| it.verify(&scheme, &keys, NOW_S)).is_ok());
+        return true;
+    }
     let content = SignedContent { public_url: "https://example.com", target, body };
     let verify = |headers: &HeaderMap| scheme.verify(&scheme.parse_signature_headers(headers)?, content, &keys, NOW_S);
     let _ = (verify(&headers), handshake::slack_challenge(body), handshake::meta_challenge(target, b"token"));

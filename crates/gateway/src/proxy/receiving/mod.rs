@@ -39,11 +39,11 @@ use onceward_gates::{
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
-    call::read_body_bytes,
+    call::{attach_permit, read_body_bytes},
     problem::{Code, Problem},
 };
 use onceward_schemes::{
-    scheme::{Handshake, SignedPart, SigningScheme},
+    scheme::{Handshake, SignedPart, SigningScheme, SpecialProvider},
     signature::{SignatureHeaders, SignedContent, VerifyError},
     token::TokenLocation,
 };
@@ -81,6 +81,8 @@ enum WebhookCredentials<'h> {
     /// A plain token that matches the route's secret with this index.
     Token(usize),
     Signature(SignatureHeaders<'h>),
+    /// None, because the provider's signature is in the body.
+    InBody,
 }
 
 enum AcceptedWebhook {
@@ -88,8 +90,8 @@ enum AcceptedWebhook {
         message: MessageId,
         is_duplicate: bool,
     },
-    /// The response body for a provider's handshake.
-    Challenge(String),
+    /// The response to a provider's handshake.
+    Challenge(Response),
     ForUpstream(Bytes),
 }
 
@@ -140,14 +142,17 @@ impl IncomingWebhook<'_> {
             Ok(AcceptedWebhook::Event { message, is_duplicate }) => {
                 count(if is_duplicate { "duplicate" } else { "stored" });
                 let headers = [(MESSAGE_ID, message.to_string()), (DUPLICATE, is_duplicate.to_string())];
-                match scheme_has(|scheme| scheme.signs(&SignedPart::Form)) {
-                    true => (headers, [(header::CONTENT_TYPE, "text/xml")], EMPTY_TWIML).into_response(),
-                    false => headers.into_response(),
+                if scheme_has(|scheme| scheme.signs(&SignedPart::Form)) {
+                    (headers, [(header::CONTENT_TYPE, "text/xml")], EMPTY_TWIML).into_response()
+                } else if scheme_has(|scheme| scheme.special == Some(SpecialProvider::Adyen)) {
+                    (headers, "[accepted]").into_response()
+                } else {
+                    headers.into_response()
                 }
             }
-            Ok(AcceptedWebhook::Challenge(challenge)) => {
+            Ok(AcceptedWebhook::Challenge(response)) => {
                 count("handshake");
-                ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], challenge).into_response()
+                response
             }
             Ok(AcceptedWebhook::ForUpstream(body)) => {
                 count("passed");
@@ -185,26 +190,35 @@ impl IncomingWebhook<'_> {
             };
             let token =
                 decrypt_secret(&gateway.services.vault, token).map_err(|why| cannot_verify_error(inbox, &why))?;
-            return Ok(AcceptedWebhook::Challenge(handshake::meta_challenge(
-                head.uri.query().unwrap_or_default(),
-                &token,
-            )?));
+            let challenge = handshake::meta_challenge(head.uri.query().unwrap_or_default(), &token)?;
+            return Ok(AcceptedWebhook::Challenge(handshake::echo(challenge)));
         }
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
         let proof = match &scheme.token {
             Some(token) => {
                 token.read(&head.headers, target).and_then(|it| signer.find_token(&it)).map(WebhookCredentials::Token)
             }
+            None if scheme.signs_in_body(&head.headers) => Ok(WebhookCredentials::InBody),
             None => scheme.parse_signature_headers(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
         let read = |bytes_max| read_body_bytes(body, bytes_max, self.context.reserve_body().within(&local.buffered));
+        let public_url = self.spec.public_url.as_deref().unwrap_or_default();
+        if let Some(challenge) = handshake::standard_challenge(scheme, &head.headers) {
+            let content = SignedContent { public_url, target, body: &read(BODY_BYTES_UNCOUNTED).await? };
+            let response = handshake::respond_to_standard(signer, (&head.headers, content), challenge);
+            return Ok(AcceptedWebhook::Challenge(response));
+        }
         let (proof, body) = match proof {
             Ok(proof) => (proof, read(RECEIVED_BYTES_MAX).await?),
             Err(wrong) => {
                 let is_check =
                     is_of_slack && read(BODY_BYTES_UNCOUNTED).await.is_ok_and(|it| handshake::is_ssl_check(&it));
-                return if is_check { Ok(AcceptedWebhook::Challenge(String::new())) } else { Err(wrong.into()) };
+                return if is_check {
+                    Ok(AcceptedWebhook::Challenge(handshake::echo(String::new())))
+                } else {
+                    Err(wrong.into())
+                };
             }
         };
         let mut permit = None;
@@ -212,18 +226,27 @@ impl IncomingWebhook<'_> {
             permit = local.verifying.acquire().await.ok();
             yield_now().await;
         }
-        let content =
-            SignedContent { public_url: self.spec.public_url.as_deref().unwrap_or_default(), target, body: &body };
+        let content = SignedContent { public_url, target, body: &body };
         let now_ms = gateway.services.clock.wall_ms();
-        let (verified_by, signed_id) = match proof {
-            WebhookCredentials::Token(number) => (vec![number], None),
+        let (verified_by, signed_id, body) = match proof {
+            WebhookCredentials::Token(number) => (vec![number], None, body),
             WebhookCredentials::Signature(claimed) => {
-                (scheme.verify(&claimed, content, &signer.keys, now_ms / 1_000)?, claimed.id)
+                (scheme.verify(&claimed, content, &signer.keys, now_ms / 1_000)?, claimed.id.map(str::to_owned), body)
+            }
+            WebhookCredentials::InBody => {
+                let claimed = scheme.parse_body_signature(&body)?;
+                let (verified_by, id) = (claimed.verify(scheme, &signer.keys, now_ms / 1_000)?, claimed.event_id());
+                (verified_by, id, attach_permit(claimed.cleared().into(), body))
             }
         };
         local.record_verified(now_ms);
         if let Some(challenge) = is_of_slack.then(|| handshake::slack_challenge(&body)).flatten() {
-            return Ok(AcceptedWebhook::Challenge(challenge));
+            return Ok(AcceptedWebhook::Challenge(handshake::echo(challenge)));
+        }
+        if scheme.special == Some(SpecialProvider::Zoom)
+            && let Some(response) = handshake::respond_to_zoom(&body, &signer.keys[verified_by[0]])
+        {
+            return Ok(AcceptedWebhook::Challenge(response));
         }
         // Slack's events are JSON. Its slash commands, interactions and menus are forms, which need the upstream's own
         // response.
@@ -231,7 +254,7 @@ impl IncomingWebhook<'_> {
             return Ok(AcceptedWebhook::ForUpstream(body));
         }
         let request = self.request_to_store(signer, &verified_by, target, headers, body);
-        let event = self.build_event(inbox, signer, signed_id, request);
+        let event = self.build_event(inbox, signer, signed_id.as_deref(), request);
         drop(permit);
         Ok(self.store(event).await?)
     }

@@ -8,12 +8,7 @@ use std::{
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
-
-pub trait BodyEditor: Unpin {
-    fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>);
-    /// Returns the bytes that the editor has held back. It is called at the end of the body.
-    fn finish(&mut self) -> Vec<u8>;
-}
+use onceward_gates::request::completions::BodyEditor;
 
 /// A body whose chunks pass through a [`BodyEditor`]. Trailers are dropped.
 pub struct EditedBody<E> {

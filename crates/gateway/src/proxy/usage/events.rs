@@ -3,8 +3,7 @@
 
 use serde_json::Value;
 
-use super::edited_body::BodyEditor;
-use crate::bounds::USAGE_TEXT_BYTES_MAX;
+use onceward_gates::{bounds::USAGE_TEXT_BYTES_MAX, request::completions::BodyEditor};
 
 #[derive(Default)]
 pub struct UsageEventFilter {

@@ -4,7 +4,7 @@
 
 use std::mem::take;
 
-use crate::proxy::json::{JsonScanner, TokenKind};
+use onceward_gates::request::json_scanner::{JsonScanner, TokenKind};
 
 /// The deepest level at which members are reported. No usage field is deeper.
 const DEPTH_MAX: usize = 5;

@@ -1,7 +1,7 @@
 //! Measures how many LLM tokens a call to a language model has used.
 //!
 //! The [`reader`] finds the usage in a response, among the [`members`] of its JSON. A streamed response reports usage
-//! only if the request asks for it. So [`request`] adds `stream_options.include_usage`, and [`events`] removes the
+//! only if the request asks for it. So a [`RequestEditor`] adds `stream_options.include_usage`, and [`events`] removes the
 //! extra usage event if the client didn't ask for it. Both edits are applied by an [`edited_body`].
 //! [`estimate`] reads the estimate of a long request.
 
@@ -10,19 +10,19 @@ mod estimate;
 mod events;
 mod members;
 pub(super) mod reader;
-mod request;
 
 use std::sync::{Arc, OnceLock};
 
 use axum::{body::Body, http::header, response::Response};
 use bytes::Bytes;
-use edited_body::{BodyEditor, EditedBody};
+use edited_body::EditedBody;
 pub use estimate::FieldFinder;
 use events::UsageEventFilter;
-use onceward_gates::upstreams::UpstreamError;
+use onceward_gates::{
+    request::completions::{BodyEditor, GROWTH_BYTES_MAX, RequestEditor},
+    upstreams::UpstreamError,
+};
 use onceward_http::call::attach_permit;
-pub use request::BackgroundDetector;
-use request::{GROWTH_BYTES_MAX, RequestEditor};
 
 /// Adds `include_usage` to one request, and remembers whether it had to, so that the response can be filtered to match.
 /// The flag stays unset if the request couldn't be parsed.
@@ -65,6 +65,7 @@ mod tests {
     use axum::body::HttpBody;
     use futures::stream;
     use http_body_util::BodyExt;
+    use onceward_gates::request::completions::BackgroundDetector;
     use serde_json::{Value, json};
 
     use super::*;

@@ -10,11 +10,8 @@ use std::{
 
 use serde_json::value::RawValue;
 
-use super::edited_body::BodyEditor;
-use crate::{
-    bounds::USAGE_TEXT_BYTES_MAX,
-    proxy::json::{JsonScanner, Token, TokenKind},
-};
+use super::json_scanner::{JsonScanner, Token, TokenKind};
+use crate::bounds::USAGE_TEXT_BYTES_MAX;
 
 /// The most bytes by which editing can lengthen a request.
 pub const GROWTH_BYTES_MAX: usize = 64;
@@ -24,6 +21,13 @@ const NAME_BYTES_MAX: usize = 128;
 const FALSE_VALUES: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
 /// The values of the unrelated `background` field of image requests.
 const IMAGE_BACKGROUNDS: [&[u8]; 3] = [b"\"auto\"", b"\"opaque\"", b"\"transparent\""];
+
+/// Rewrites a body while it streams.
+pub trait BodyEditor: Unpin {
+    fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>);
+    /// Returns the bytes that the editor has held back. It is called at the end of the body.
+    fn finish(&mut self) -> Vec<u8>;
+}
 
 #[derive(Default)]
 pub struct RequestEditor {
