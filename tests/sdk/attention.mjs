@@ -8,7 +8,7 @@ import { createServer } from "node:http";
 
 import { browser, done, everybodyCanUse, urls, watch } from "./browser.mjs";
 
-const receiver = createServer((_, response) => response.writeHead(500).end("the database is down"));
+const receiver = createServer((_, response) => setTimeout(() => response.writeHead(500).end("the database is down"), 200));
 await once(receiver.listen(0, "127.0.0.1"), "listening");
 
 const page = watch(await browser.newPage());

@@ -14,12 +14,14 @@ const [SUCCESS, PENDING, FAIL] = [0, 1, 2];
 
 // A path of the receiver answers with its status, or 200. "abort" ends a delivery, and "hold" leaves it running.
 const [answers, held, arrivals] = [new Map(), [], []];
-const receiver = createServer((request, response) => {
+const receiver = createServer(async (request, response) => {
   const answer = answers.get(request.url) ?? 200;
   arrivals.push(request.url);
   request.resume();
-  if (answer === "hold") held.push(response);
-  else if (answer === "abort") response.writeHead(400, { "webhook-delivery": "abort-message" }).end();
+  if (answer === "hold") return held.push(response);
+  // A page loads sooner than this, so it must show an outcome that comes later.
+  await sleep(200);
+  if (answer === "abort") response.writeHead(400, { "webhook-delivery": "abort-message" }).end();
   else response.writeHead(answer).end();
 });
 await once(receiver.listen(0, "127.0.0.1"), "listening");

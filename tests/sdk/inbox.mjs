@@ -15,6 +15,7 @@ const got = [];
 const app = createServer(async (request, response) => {
   const { id } = await json(request);
   got.push(id);
+  await new Promise((resolve) => setTimeout(resolve, 200));
   response.writeHead(id === "evt_failing" ? 500 : 200).end("<b>an answer</b>");
 });
 

@@ -12,8 +12,9 @@ const received = [];
 let status = 200;
 const receiver = createServer(async (request, response) => {
   received.push(await text(request));
-  if (status === 200) response.end("thank you");
-  else response.writeHead(status, { "webhook-delivery": "abort-message" }).end("the database is down");
+  const answer = await new Promise((resolve) => setTimeout(resolve, 200, status));
+  if (answer === 200) response.end("thank you");
+  else response.writeHead(answer, { "webhook-delivery": "abort-message" }).end("the database is down");
 });
 await once(receiver.listen(0, "127.0.0.1"), "listening");
 

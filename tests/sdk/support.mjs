@@ -34,7 +34,7 @@ async function until(what, holds) {
 let deliveries = 0;
 const server = createServer((request, response) => {
   deliveries += Number(request.url.includes("hook-token"));
-  response.end("receiver-says");
+  setTimeout(() => response.end("receiver-says"), 200);
 }).listen(0, "127.0.0.1");
 await once(server, "listening");
 const upstream = `http://127.0.0.1:${server.address().port}`;
@@ -109,7 +109,7 @@ async function anOperatorBansAndFindsThatInTheAuditLog(account) {
   await admin.getByText("enter it like 15min").waitFor();
   await ban("15min");
   await admin.getByText("Every request is denied for another 15 minutes").waitFor();
-  await admin.getByText("it had no usage under this limit").waitFor();
+  await admin.getByText("this limit had no request for it in the last hour").waitFor();
   await until("the ban is audited", async () => {
     await admin.goto(`${urls[0]}/console/audit?q=${account}`);
     return (await admin.getByRole("row", { name: /Bans a key under a rate. Policy orders Key \w+ For 15 minutes .* Done/ }).count()) > 0;

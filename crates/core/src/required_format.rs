@@ -5,6 +5,7 @@ use crate::{
     command::Command,
     format::{Capability, Format},
     query::Query,
+    webhooks::WebhookQuery,
 };
 
 impl Command {
@@ -22,6 +23,7 @@ impl Query {
     pub fn required_format(&self) -> Format {
         match self {
             Query::LastDeletedPolicy { .. } => Capability::SettingsOfDeletedPolicies.format(),
+            Query::Webhook(WebhookQuery::BlockingMessages { .. }) => Capability::BlockingMessages.format(),
             _ => Format::FLOOR,
         }
     }

@@ -11,8 +11,8 @@ use onceward_core::{
     seams::{Clock, Entropy},
     time::ShardTime,
     webhooks::{
-        self, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, DueIndexEntry, EndpointKey, MessageId, MessageMetadata,
-        OAuth, PendingDelivery, QualifiedInboxName, ReceivedRequest, ReceiverResponse, SealedSecret, Secret,
+        self, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, DueIndexEntry, EndpointKey, MessageMetadata, OAuth,
+        PendingDelivery, QualifiedInboxName, ReceivedRequest, ReceiverResponse, SealedSecret, Secret,
     },
 };
 use onceward_schemes::sending::DeliveryToSign;
@@ -30,6 +30,7 @@ use crate::{
     oauth_tokens::{AccessToken, OAuthGrant, OAuthTokenCache, RenewalContext, TokenFetchError},
     pace::Paces,
     permits::{AttemptPermits, EndpointHealth},
+    reach::ReachTracker,
     second_signature::{add_second_signature, url_seen_by_receiver},
     sender::{AttemptResponse, WebhookClient, WebhookRequest, retry_after, truncated_text},
     signature::{SigningKey, sign},
@@ -51,6 +52,7 @@ pub(crate) struct DispatchContext {
     pub permits: AttemptPermits,
     pub stats: DispatchCounters,
     pub failing: FailingEndpoints,
+    pub reach: ReachTracker,
     pub paces: Paces,
     pub tokens: OAuthTokenCache,
     pub clock: Arc<dyn Clock>,
@@ -179,7 +181,7 @@ impl DispatchContext {
             return Err(AttemptResult::NotLeading);
         }
         let started_wall_ms = self.clock.wall_ms();
-        let outgoing = self.build_request(delivery.item.message, &found, started_wall_ms).map_err(|why| {
+        let outgoing = self.build_request(delivery, &found, started_wall_ms).map_err(|why| {
             error!(endpoint_id = %delivery.endpoint.endpoint, why, "a delivery waits");
             AttemptResult::Crashed
         })?;
@@ -190,7 +192,12 @@ impl DispatchContext {
         Ok(PreparedAttempt { found, outgoing, now, renewal, started_wall_ms })
     }
 
-    fn build_request(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<AttemptRequest, String> {
+    fn build_request(
+        &self,
+        started: StartedDelivery,
+        found: &DeliveryRows,
+        wall_ms: u64,
+    ) -> Result<AttemptRequest, String> {
         let DeliveryRows { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
         if let Some(inbox) = QualifiedInboxName::from_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
@@ -205,8 +212,8 @@ impl DispatchContext {
             Ok(body) => body,
             Err(why) => return Ok(AttemptRequest::Unsendable(decrypted.url, AttemptFailure::Template(why))),
         };
-        let message_id = message.to_string();
-        let signature = sign(&decrypted.keys, &message_id, wall_ms / 1_000, &body);
+        let message_id = started.item.message.to_string();
+        let signature = sign(&decrypted.keys, (started.endpoint.endpoint, &message_id), wall_ms / 1_000, &body);
         if let Some(second) = &target.options.second_signature {
             let (url, event_type) =
                 (&url_seen_by_receiver(&decrypted.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
@@ -300,6 +307,7 @@ impl DispatchContext {
                     url: &decrypted.url,
                     message_id: &message_id,
                     event_type: event.as_ref().map(|event| event.event_type.as_str()),
+                    is_test: event.as_ref().is_some_and(|event| event.is_test),
                     timestamp_s,
                     signature: &signature,
                     sequence: delivery.sequence,
@@ -372,6 +380,11 @@ impl DispatchContext {
             annotate_span(&span, &outcome);
         }
         self.failing.record_outcome(&outcome);
+        if delivery.tries == 0 && !is_of_inbox {
+            // A receiver that asks for a slower pace has been reached.
+            let is_reached = verdict == DeliveryVerdict::Succeeded || is_refused;
+            self.reach.record(endpoint.app, &target.url, is_reached, Instant::now());
+        }
         if verdict == DeliveryVerdict::Probed && !was_sent {
             return AttemptResult::ProbeFailed { was_sent, status: outcome.response.status_code };
         }

@@ -25,6 +25,7 @@ use crate::{
     oauth_tokens::OAuthTokenCache,
     pace::{Paces, SlowedEndpoint},
     permits::AttemptPermits,
+    reach::ReachTracker,
     resolve::Resolve,
     sender::{HttpSender, WebhookClient},
     stats::{DispatchCounters, DispatchStats},
@@ -81,6 +82,7 @@ impl DispatchService {
             permits,
             stats: DispatchCounters::default(),
             failing: FailingEndpoints::default(),
+            reach: ReachTracker::default(),
             paces: Paces::default(),
             tokens: OAuthTokenCache::default(),
             clock,
@@ -98,7 +100,8 @@ impl DispatchService {
     }
 
     pub fn stats(&self) -> DispatchStats {
-        self.node.stats.snapshot()
+        let (receivers_reached, receivers_failed) = self.node.reach.count(tokio::time::Instant::now());
+        DispatchStats { receivers_reached, receivers_failed, ..self.node.stats.snapshot() }
     }
 
     /// Returns the endpoints whose last attempt failed, as far as this node knows, the longest-failing first.

@@ -13,7 +13,9 @@ pub enum AttemptFailure {
     #[error("{0}")]
     Refused(BlockedAddress),
     /// The SSRF guard blocked all addresses of the host name. The message doesn't reveal them.
-    #[error("the name {0} has no address that webhooks may reach: it must resolve to a public one")]
+    #[error(
+        "the name {0} has no address that webhooks may reach: it must resolve to a public one, or one in the setting webhooks.allow_private"
+    )]
     RefusedName(String),
     #[error("the name {0} does not resolve")]
     Unresolved(String),

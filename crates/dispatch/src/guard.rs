@@ -74,7 +74,7 @@ pub struct BlockedAddress {
 
 impl fmt::Display for BlockedAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is {}: not allowed", self.address, self.kind)
+        write!(f, "{} is {}: not allowed, unless the setting webhooks.allow_private has it", self.address, self.kind)
     }
 }
 
@@ -97,7 +97,9 @@ pub enum UrlError {
     Address(BlockedAddress),
     /// The host name resolves only to blocked addresses. They are not listed, because the caller must not learn about
     /// this node's network.
-    #[error("points to {0}, which has no address that webhooks may reach: it must resolve to a public one")]
+    #[error(
+        "points to {0}, which has no address that webhooks may reach: it must resolve to a public one, or one in the setting webhooks.allow_private"
+    )]
     Name(String),
 }
 

@@ -49,6 +49,7 @@ const DIRECTIVE: HeaderName = HeaderName::from_static("webhook-delivery");
 /// The header in which Discord gives the wait after a 429 in seconds. Its `Retry-After` may be in milliseconds.
 const RESET_AFTER: &str = "x-ratelimit-reset-after";
 const EVENT_TYPE: HeaderName = HeaderName::from_static("onceward-event-type");
+const TEST: HeaderName = HeaderName::from_static("onceward-test");
 const SEQUENCE: HeaderName = HeaderName::from_static("onceward-sequence");
 const SKIPPED: HeaderName = HeaderName::from_static("onceward-sequence-skipped");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -73,6 +74,7 @@ pub struct WebhookRequest<'p> {
     pub url: &'p str,
     pub message_id: &'p str,
     pub event_type: Option<&'p str>,
+    pub is_test: bool,
     /// The wall-clock time of this attempt, in Unix seconds.
     pub timestamp_s: u64,
     pub signature: &'p str,
@@ -434,6 +436,9 @@ fn headers(url: &Url, post: &WebhookRequest<'_>, names: &[SignatureHeaderNames])
     }
     if let Some(event_type) = post.event_type {
         headers.insert(EVENT_TYPE, header_value(event_type)?);
+    }
+    if post.is_test {
+        headers.insert(TEST, HeaderValue::from_static("true"));
     }
     if let Some(sequence) = post.sequence {
         headers.insert(SEQUENCE, HeaderValue::from(sequence));

@@ -103,6 +103,9 @@ pub struct DispatchStats {
     pub lag_counts: [u64; LAG_BOUNDS_MS.len() + 1],
     pub lag_sum_us: u64,
     pub backlogs: Vec<InboxBacklog>,
+    /// The receivers that got a first attempt in the last ten minutes, by the result of their last one.
+    pub receivers_reached: u64,
+    pub receivers_failed: u64,
 }
 
 impl DispatchCounters {
@@ -136,6 +139,7 @@ impl DispatchCounters {
             lag_counts: std::array::from_fn(|range| self.lag[range].get()),
             lag_sum_us: self.lag_sum_us.get(),
             backlogs: self.backlogs.lock().clone(),
+            ..DispatchStats::default()
         }
     }
 }

@@ -265,6 +265,11 @@ impl HourReport {
         self.sample.merge(other.sample);
     }
 
+    /// Returns true if the key certainly had no check in the last hour. With many keys, that is known only for a few.
+    pub fn proves_unused(&self, key: &str) -> bool {
+        self.sample.proves_unused(key)
+    }
+
     /// Estimates, from a sample of the keys, what `policy` would have done to the requests of the last hour.
     pub fn simulate_policy(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
         self.sample.simulate_policy(policy, now_ms)

@@ -101,7 +101,8 @@ impl RefusalFilter {
 /// The result of a search for denied keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalList {
-    /// The matching keys. Those with the text as a whole segment come first, and then the latest or most often denied.
+    /// The matching keys. Those with the text as a whole segment come first. Among equals, real denials come
+    /// before a shadow's, and then the latest or most often denied.
     pub rows: Vec<RefusedKey>,
     /// Whether more than [`REFUSALS_SHOWN`] keys have matched.
     pub has_more: bool,
@@ -197,7 +198,7 @@ impl RefusalTable {
                 let key_match = text.match_key(key).filter(|it| *it == KeyMatch::WholeSegment || !search.only_parts);
                 found.extend(key_match.map(|key_match| {
                     (
-                        (key_match, selection.sort_key(count, row.denials.last_ms)),
+                        (key_match, is_shadow, selection.sort_key(count, row.denials.last_ms)),
                         is_shadow,
                         policy,
                         key,
@@ -314,7 +315,9 @@ impl RefusalList {
             }
         }
         let text = SearchTerms::from_search(search);
-        self.rows.sort_by_cached_key(|row| (text.match_key(&row.key), selection.sort_key(row.count, row.last_ms)));
+        self.rows.sort_by_cached_key(|row| {
+            (text.match_key(&row.key), row.is_shadow, selection.sort_key(row.count, row.last_ms))
+        });
         self.has_more |= other.has_more || self.rows.len() > REFUSALS_SHOWN;
         self.rows.truncate(REFUSALS_SHOWN);
         other.forgotten.into_iter().for_each(|(policy, at_ms)| self.record_eviction(policy, at_ms));

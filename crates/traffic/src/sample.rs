@@ -108,6 +108,12 @@ impl KeySample {
         }
     }
 
+    /// Returns whether the sample would have this key's requests, and has none.
+    pub(crate) fn proves_unused(&self, key: &str) -> bool {
+        let hash = xxh3_64(key.as_bytes());
+        hash <= self.up_to && !self.keys.contains_key(&hash)
+    }
+
     /// Merges another node's sample into this one.
     pub(crate) fn merge(&mut self, other: KeySample) {
         self.up_to = self.up_to.min(other.up_to);

@@ -15,7 +15,9 @@ use onceward_services::{
 };
 use utoipa::ToSchema;
 
-/// Resets one bucket to full, and lifts its ban.
+/// Resets one bucket to full.
+///
+/// If the key has a ban, that is lifted.
 ///
 /// The permission `support` resets only rates. Tokens that a check over several shards is holding at this moment stay
 /// taken.

@@ -15,7 +15,7 @@ use onceward_services::{
     Services,
     instant::Instant,
     webhooks::{
-        endpoint_message::{example_message, new_message, publish_to_endpoint},
+        endpoint_message::{example_message, publish_to_endpoint, test_message},
         fields::{self, BodyKind},
         message::parse_payload,
         page::{ListBody, QueryParameters, days_ago_ms, parse_digits},
@@ -221,6 +221,8 @@ pub struct ExampleBody {
 object!(ExampleBody { event_type: "eventType", example_index: "exampleIndex", payload });
 
 /// Sends an endpoint an example message. No other endpoint gets it.
+///
+/// The message has the tag `onceward:test`, and its deliveries have the header `onceward-test: true`.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/send-example", tag = "webhooks",
     operation_id = "v1.endpoint.send-example", request_body = ExampleBody,
@@ -257,7 +259,7 @@ pub async fn send_example(
     let message = match payload {
         Some(payload) => {
             caller.check_permission(Permission::Publish)?;
-            let message = new_message(event_type, payload);
+            let message = test_message(event_type, payload);
             let checked = services.schemas.check(services.node.as_ref(), &message);
             checked.map_err(|why| invalid_field_problem(RequestPart::Body, "payload", why))?;
             message

@@ -83,24 +83,26 @@ fn to_polled_out(services: &Services, polled: PolledMessages) -> Result<PolledOu
     let keys =
         polled.secrets.iter().map(|secret| decrypt_signing_key(services, secret)).collect::<Result<Vec<_>, _>>()?;
     let timestamp_s = services.clock.wall_ms() / 1_000;
-    let data =
-        polled.messages.into_iter().map(|found| to_signed_message_out(services, found, &keys, timestamp_s)).collect();
+    let signed = |found| to_signed_message_out(services, found, (polled.endpoint, &keys), timestamp_s);
+    let data = polled.messages.into_iter().map(signed).collect();
     Ok(PolledOut { data, iterator: polled.reached.to_string(), done: polled.done })
 }
 
 fn to_signed_message_out(
     services: &Services,
     found: PolledMessage,
-    keys: &[SigningKey],
+    (endpoint, keys): (onceward_core::webhooks::EndpointId, &[SigningKey]),
     timestamp_s: u64,
 ) -> PolledMessageOut {
     let PolledMessage { number, message } = found;
     let id = message.id.to_string();
     let event_type = ("onceward-event-type".to_owned(), message.event_type.as_str().to_owned());
+    let test = message.is_test().then(|| ("onceward-test".to_owned(), "true".to_owned()));
     let message = message::to_message_out(message, true);
     let body = message.payload_text().to_owned();
-    let signature = sign(keys, &id, timestamp_s, body.as_bytes());
+    let signature = sign(keys, (endpoint, &id), timestamp_s, body.as_bytes());
     let mut headers = BTreeMap::from([("onceward-sequence".to_owned(), number.to_string()), event_type]);
+    headers.extend(test);
     for prefix in &services.webhooks.header_prefixes.0 {
         headers.insert(format!("{prefix}-id"), id.clone());
         headers.insert(format!("{prefix}-timestamp"), timestamp_s.to_string());

@@ -31,7 +31,7 @@ use super::{
 #[derive(ToSchema)]
 #[schema(as = EndpointSecretRotateIn)]
 pub struct RotateBody {
-    /// `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key pair. Null or omitted: a new `whsec_`.
+    /// `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key. Null or omitted: a new `whsec_`.
     #[schema(value_type = String, required = false)]
     key: Field<String>,
     /// How long deliveries are also signed with the previous secret. Default: 86400 (a day).

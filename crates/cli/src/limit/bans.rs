@@ -33,6 +33,7 @@ struct BannedKey {
     key: String,
     by: String,
     banned_for_ms: u64,
+    enforced: Option<bool>,
 }
 
 pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result<ExitCode, CliError> {
@@ -49,7 +50,8 @@ pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result
 
 fn render_bans(ListPage { data, .. }: ListPage<BannedKey>) -> String {
     let row = |it: BannedKey| {
-        [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, format_duration(it.banned_for_ms)]
+        let hidden = if it.enforced == Some(false) { " (not enforced)" } else { "" };
+        [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, format_duration(it.banned_for_ms) + hidden]
     };
     match data.is_empty() {
         true => "no such key is banned".to_owned(),

@@ -34,6 +34,10 @@ pub const RETRY_DELAY_S_MAX: u32 = 7 * 86_400;
 /// The maximum number of consumers that poll one endpoint.
 pub const CONSUMERS_MAX: usize = 100;
 pub const TAGS_MAX: usize = 8;
+/// How many of an endpoint's ordering queues a search for blocked ones reads, and how many of those it reports. Only
+/// queues with undelivered messages exist.
+pub const QUEUES_SEARCHED_MAX: usize = 4_096;
+pub const BLOCKING_MESSAGES_MAX: usize = 100;
 
 /// The maximum size of an endpoint's filter. `FILTER_TERMS_MAX` limits its terms: its members, its operators and the
 /// values in its lists.

@@ -116,7 +116,9 @@ pub use messages::batch::{BatchOutcome, PublishBatch};
 pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;
 pub(crate) use messages::message::EventIdMatch;
-pub use messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoint_count};
+pub use messages::message::{
+    ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, TEST_TAG, endpoint_count,
+};
 pub(crate) use messages::payload::to_uncompressed as uncompressed_payload;
 pub use queries::query::{
     AttemptFilter, DeliveryView, EndpointMessageView, ListPage, MessageFilter, MissingObject, PageRequest, Tally,

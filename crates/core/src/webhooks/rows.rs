@@ -326,6 +326,9 @@ pub(crate) struct QueuePosition {
 pub(crate) struct QueueRow {
     pub first: u64,
     pub last: u64,
+    /// The first message, if its retries were exhausted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_by: Option<MessageId>,
 }
 
 /// A message that is waiting behind others in an ordering queue.

@@ -20,7 +20,9 @@ fn signed_with(received: &CapturedRequest, fills: &[u8]) -> bool {
     let timestamp_s = header("webhook-timestamp").parse().unwrap();
     let key = |fill: &u8| SigningKey { kind: SecretKind::Hmac, key: vec![*fill; 24].into() };
     let secrets: Vec<_> = fills.iter().map(key).collect();
-    header("webhook-signature") == sign(&secrets, header("webhook-id"), timestamp_s, &received.body)
+    // An HMAC doesn't cover the endpoint's id.
+    let endpoint = onceward_core::webhooks::EndpointId::parse(&format!("ep_{:027}", 0)).unwrap();
+    header("webhook-signature") == sign(&secrets, (endpoint, header("webhook-id")), timestamp_s, &received.body)
 }
 
 #[tokio::test]

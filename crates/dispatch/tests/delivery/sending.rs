@@ -31,6 +31,7 @@ const TIMEOUT: Duration = Duration::from_millis(400);
 
 pub fn post(url: &str) -> WebhookRequest<'_> {
     WebhookRequest {
+        is_test: false,
         app: AppId::OPERATIONAL,
         url,
         message_id: "msg_1",

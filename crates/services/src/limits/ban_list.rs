@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
     codec::keys::Kind,
-    limits::{BansPage, BansQuery, ListedBan, bounds::KEY_BYTES_MAX},
+    limits::{BansPage, BansQuery, EffectiveRule, ListedBan, Policy, PolicySpec, bounds::KEY_BYTES_MAX},
     query,
 };
 use onceward_http::{json::Validator, problem::Problem};
@@ -15,7 +15,7 @@ use onceward_traffic::RefusalSearch;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{data_shard_count, paging::PaginationParams, reset, result::ceil_ms};
+use super::{data_shard_count, paging::PaginationParams, reset, result::ceil_ms, shard_of};
 use crate::{Services, instant::Instant, now_ms};
 
 #[derive(Serialize, ToSchema)]
@@ -39,13 +39,37 @@ pub struct BannedBody {
     pub banned_for_ms: u64,
     #[schema(value_type = String, format = DateTime)]
     pub ends_at: Instant,
+    /// False while the key is exempt or the policy is a shadow. The ban refuses again if that ends first.
+    pub enforced: bool,
 }
 
-impl From<ListedBan> for BannedBody {
-    fn from(ListedBan { policy, key, left_us, is_by_person }: ListedBan) -> BannedBody {
+impl BannedBody {
+    fn new(services: &Services, ListedBan { policy, key, left_us, is_by_person }: ListedBan) -> BannedBody {
+        let hides = |spec: &PolicySpec| spec.is_shadow || spec.resolve_rule(&key, None) == EffectiveRule::Exempt;
+        let enforced = !services.node.cached_policy(&policy).is_some_and(|it| hides(&it.spec));
         let (by, banned_for_ms) = (if is_by_person { "person" } else { "policy" }, ceil_ms(left_us));
-        BannedBody { policy, key, by, banned_for_ms, ends_at: Instant::from_wall_ms(now_ms() + banned_for_ms) }
+        BannedBody {
+            policy,
+            key,
+            by,
+            banned_for_ms,
+            ends_at: Instant::from_wall_ms(now_ms() + banned_for_ms),
+            enforced,
+        }
     }
+}
+
+/// Returns a key's ban. Unlike the key's usage, this shows it also if a plan, an exemption or a shadow decides the checks.
+pub async fn ban_of_key(
+    services: &Services,
+    policy: &Policy,
+    key: &str,
+    deadline: tokio::time::Instant,
+) -> Result<Option<BannedBody>, Problem> {
+    let query = query::Query::Bans(BansQuery::from_key(policy.name.as_str(), key));
+    let answer = services.node.query(shard_of(services, policy, key), query, deadline).await?;
+    let page: BansPage = answer.try_into().map_err(|_| ServiceError::Unknown)?;
+    Ok(page.bans.into_iter().find(|ban| ban.key == key).map(|ban| BannedBody::new(services, ban)))
 }
 
 /// Returns the page of bans that a query asks for.
@@ -85,7 +109,7 @@ pub async fn find_bans(
     loop {
         query.limit = (limit - data.len()) as u32;
         let BansPage { bans, more_after } = query_all_shards(services, &query, deadline).await?;
-        data.extend(bans.into_iter().map(BannedBody::from));
+        data.extend(bans.into_iter().map(|ban| BannedBody::new(services, ban)));
         if more_after.is_none() || data.len() == limit {
             let iterator = more_after.map(|row| URL_SAFE_NO_PAD.encode(row));
             return Ok(BansBody { data, done: iterator.is_none(), iterator });

@@ -32,7 +32,8 @@ struct NodeRefusals {
 #[derive(Default, Serialize, ToSchema)]
 #[schema(as = Refusals)]
 pub struct RefusalsBody {
-    /// Up to 200 rows. The latest or the most frequent come first. A search for `cus_1` puts `cus_1` and `view:cus_1` before `cus_12`.
+    /// Up to 200 rows. Real refusals come before a shadow's, and then the latest or the most frequent.
+    /// A search for `cus_1` puts `cus_1` and `view:cus_1` before `cus_12`.
     pub data: Vec<RefusedBody>,
     /// A sentence for each reason why the list may lack refusals. It is empty if the list is complete.
     pub incomplete: Vec<String>,

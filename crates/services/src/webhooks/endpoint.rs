@@ -67,7 +67,7 @@ pub struct EndpointBody {
     pub channels: Field<SetIn<ENDPOINT_CHANNELS_MAX>>,
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     pub metadata: Field<MetadataIn>,
-    /// The secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key pair.
+    /// The secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key.
     /// Default: a new `whsec_`. A PUT or PATCH can't change it: rotate it instead.
     #[schema(value_type = String, required = false)]
     secret: Field<String>,

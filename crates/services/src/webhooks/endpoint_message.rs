@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use onceward_core::webhooks::{
-    AppRef, EndpointRef, EventTypeView, MessageView, Name, NewMessage, PING, Publish, RequestIdempotencyKey,
+    AppRef, EndpointRef, EventTypeView, MessageView, Name, NewMessage, PING, Publish, RequestIdempotencyKey, TEST_TAG,
     WebhookAction, WebhookQuery,
 };
 use onceward_http::problem::{Problem, RequestPart};
@@ -45,7 +45,7 @@ pub async fn example_message(
             index,
         )?,
     };
-    Ok(new_message(event_type, payload))
+    Ok(test_message(event_type, payload))
 }
 
 pub async fn publish_to_endpoint(
@@ -64,8 +64,8 @@ pub async fn publish_to_endpoint(
     Ok(MessageView { payload: Some(payload), ..message })
 }
 
-pub fn new_message(event_type: Name, payload: Bytes) -> NewMessage {
-    let (event_id, channels, tags, payload_retention_us) = (None, Vec::new(), Vec::new(), None);
+pub fn test_message(event_type: Name, payload: Bytes) -> NewMessage {
+    let (event_id, channels, tags, payload_retention_us) = (None, Vec::new(), vec![TEST_TAG.to_owned()], None);
     NewMessage {
         event_type,
         event_id,

@@ -13,7 +13,7 @@ use onceward_core::{
         bounds::{ED25519_BYTES, SECRET_BYTES_DEFAULT},
     },
 };
-use onceward_dispatch::{SigningKey, is_ed25519_pair};
+use onceward_dispatch::{SigningKey, to_ed25519_pair};
 use onceward_http::{
     json::{Field, Validator},
     problem::{Code, Problem},
@@ -40,7 +40,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// Parses a secret that the caller has supplied. Error messages never quote it.
 pub fn parse_secret(validator: &mut Validator, field: Field<String>, path: &str) -> Option<SigningKey> {
-    let allowed = "a string: whsec_ and 24 to 75 bytes in base64, or whsk_ and an Ed25519 key pair in base64";
+    let allowed = "a string: whsec_ and 24 to 75 bytes in base64, or whsk_ and an Ed25519 key in base64";
     let text = match field {
         // Don't quote a value of the wrong type either, because it may have been meant as a secret.
         Field::Wrong(_) => {
@@ -50,9 +50,12 @@ pub fn parse_secret(validator: &mut Validator, field: Field<String>, path: &str)
         given => validator.required(given, || path.to_owned(), allowed)?,
     };
     if let Some(pair) = text.strip_prefix(PRIVATE_PREFIX) {
-        let key = BASE64.decode(pair).ok().filter(|key| is_ed25519_pair(key));
+        let key = BASE64.decode(pair).ok().and_then(|key| to_ed25519_pair(&key));
         if key.is_none() {
-            validator.reject(path, format!("must be {allowed}; these are not the two halves of a key"));
+            validator.reject(
+                path,
+                format!("must be {allowed}; this is neither a key of 32 bytes, nor one followed by its public key"),
+            );
         }
         return Some(SigningKey { kind: SecretKind::Ed25519, key: key?.into() });
     }

@@ -11,7 +11,13 @@ use onceward_settings::Permission;
 use onceward_shard::ClusterStatus;
 use tokio::time::Instant;
 
-use super::{Console, failing_endpoints, keys::UNSETTLED_MAX, nodes, pages, session::ConsoleSession};
+use super::{
+    Console,
+    failing_endpoints::{self, FailingEndpointRow},
+    keys::UNSETTLED_MAX,
+    nodes, pages,
+    session::ConsoleSession,
+};
 use crate::page::{text::pluralize, ui::Tone};
 
 /// The backup age above which a warning is shown. The alert `OncewardBackupIsOld` uses the same threshold.
@@ -151,13 +157,14 @@ async fn endpoint_findings(console: &Console, session: &ConsoleSession) -> Vec<A
         return Vec::new();
     }
     let list = failing_endpoints::list(console).await;
-    let kinds = [(false, "failing"), (true, "disabled after failures")];
-    let findings = kinds.into_iter().filter_map(|(is_disabled, state)| {
-        let rows = list.rows.iter().filter(|row| row.is_disabled == is_disabled).count() as u64;
+    let kinds = [("blocked", Tone::Bad), ("failing", Tone::Warning), ("disabled after failures", Tone::Warning)];
+    let kind_of = |row: &FailingEndpointRow| if row.is_disabled { 2 } else { usize::from(!row.is_blocked) };
+    let findings = kinds.into_iter().enumerate().filter_map(|(kind, (state, tone))| {
+        let rows = list.rows.iter().filter(|row| kind_of(row) == kind).count() as u64;
         let (least, verb) = (if list.has_more { "At least " } else { "" }, if rows == 1 { "is" } else { "are" });
         let text = format!("{least}{} {verb} {state}.", pluralize(rows, "endpoint"));
         (rows > 0).then_some(AttentionItem {
-            tone: Tone::Warning,
+            tone,
             text,
             link: Some((pages::DELIVERIES.address.into(), "View endpoints")),
         })

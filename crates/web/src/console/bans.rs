@@ -32,7 +32,7 @@ use onceward_traffic::RefusalSearch;
 use tokio::time::Instant;
 
 use super::{
-    Console, ConsoleQuery, customers,
+    Console, ConsoleQuery, customers, nodes,
     pages::{self, ErrorPage, bans::CustomerBans},
     session::ConsoleSession,
 };
@@ -53,7 +53,7 @@ pub async fn list(
     let found = ban_list::handle_list_request(&console.services, parameters.collect(), deadline).await?;
     let policies = console.services.node.list_policies(deadline).await.map_err(Problem::from)?;
     let bannable = Vec::from_iter(policies.iter().filter(|it| session.may_ban(it)).map(|it| it.name.as_str()));
-    Ok(session.render_page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
+    Ok(session.render_page(pages::BANS, pages::bans::content(&found, &bannable, &shown, session.sees_customers())))
 }
 
 /// Finds the active bans for a customer page, with the best matches first.
@@ -63,7 +63,7 @@ pub async fn find_customer_bans(
     searches: &[RefusalSearch],
     deadline: Instant,
 ) -> CustomerBans {
-    if !session.has_permission(Permission::Policies) && !session.has_permission(Permission::Support) {
+    if !session.sees_bans() {
         return CustomerBans::default();
     }
     let texts = searches.iter().flat_map(RefusalSearch::search_terms).collect();
@@ -103,9 +103,11 @@ pub async fn ban(
     )
     .await;
     ban::ban(services, policy.clone(), key.clone(), ban_ms, deadline).await?;
-    let is_unused =
-        before.is_ok_and(|meter| !meter.is_used()) && !refusal_list::has_refused(services, &policy, &key).await;
-    Ok(pages::key_actions::redirect_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
+    // A bucket that has refilled looks unused, so the requests of the last hour decide.
+    let is_unused = before.is_ok_and(|meter| !meter.is_used())
+        && nodes::query_policy_hour_report(&console, &policy).await.proves_unused(&key)
+        && !refusal_list::has_refused(services, &policy, &key).await;
+    Ok(pages::key_actions::redirect_back(&session, &form, &key, if is_unused { "banned-unused" } else { "banned" }))
 }
 
 pub fn parse_ban_duration(text: &str) -> Result<u64, Problem> {

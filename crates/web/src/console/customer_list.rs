@@ -249,7 +249,7 @@ impl<'p> CustomerRow<'p> {
         let enforced = self.own_meters().rev().filter(|(policy, _)| !policy.spec.is_shadow);
         let tightest = enforced.max_by_key(|(policy, meter)| {
             let is_banned = meter.usage.banned_for_ms.is_some();
-            (is_banned, meter.is_used_up(), meter.used_per_mille(), policy.spec.kind.calendar().is_some())
+            (is_banned, meter.refuses(), meter.used_per_mille(), policy.spec.kind.calendar().is_some())
         });
         tightest.map(|(_, meter)| meter)
     }

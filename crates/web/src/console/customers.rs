@@ -52,7 +52,7 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    if !session.has_permission(Permission::Keys) && !session.has_permission(Permission::Webhooks) {
+    if !session.sees_customers() {
         session.authorize(OrSupport(Permission::Limits))?;
     }
     let (services, key) = (&console.services, shown.key.as_str());

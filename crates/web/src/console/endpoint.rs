@@ -1,5 +1,5 @@
-//! Shows the delivery status of an endpoint's messages, and resends one. The permission `support` is enough for this,
-//! so nothing here reads a payload, a response or a secret. The portal shows those.
+//! Shows the delivery status of an endpoint's messages, and resends or skips one. The permission `support` is enough
+//! for all but the skip, so nothing here reads a payload, a response or a secret. The portal shows those.
 
 use std::sync::Arc;
 
@@ -10,12 +10,19 @@ use axum::{
 };
 use maud::Markup;
 use onceward_core::webhooks::{
-    AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookAction, WebhookQuery,
+    AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, SkipDelivery, WebhookAction,
+    WebhookQuery,
 };
-use onceward_http::{audit, auth::AccessRequirement::Either, call::Deadline, problem::Problem};
+use onceward_http::{
+    audit,
+    auth::AccessRequirement::{Either, Unbound},
+    call::Deadline,
+    problem::Problem,
+};
 use onceward_services::webhooks::confidential::decrypt_secret_path;
 use onceward_services::webhooks::request::{run_query, submit_action};
 use onceward_settings::Permission;
+use tokio::time::Instant;
 
 use super::{
     Console, ConsoleQuery,
@@ -23,8 +30,12 @@ use super::{
     session::ConsoleSession,
 };
 use crate::{
-    page::Form,
-    portal::{deliveries::DeliveryReader, form_key, notices::Pressed},
+    page::{Form, live::LivePart},
+    portal::{
+        deliveries::DeliveryReader,
+        form_key::{self, PageKey},
+        notices::Pressed,
+    },
 };
 
 const ATTEMPTS_SHOWN: u32 = 25;
@@ -40,6 +51,8 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
     Query(pressed): Query<Pressed>,
+    Query(key): Query<PageKey>,
+    live: LivePart,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Either(Permission::Webhooks, Permission::Support))?;
     let (services, (owner, endpoint)) = (&console.services, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
@@ -56,7 +69,7 @@ pub async fn show(
         deliveries.health(),
         pressed.named_message_notice(deliveries),
     )?;
-    let sees_urls = session.has_permission(Permission::Webhooks);
+    let manages_webhooks = session.has_permission(Permission::Webhooks);
     let page = EndpointPage {
         owner: &owner,
         endpoint: &endpoint,
@@ -64,10 +77,14 @@ pub async fn show(
         attempts,
         health,
         shown: &shown,
-        sees_urls,
+        manages_webhooks,
+        key: &key,
         notice,
     };
-    Ok(session.render_subpage(pages::CUSTOMERS, "Endpoint", page.content()))
+    if live.is_requested {
+        return Ok(page.render_live_fragment());
+    }
+    Ok(session.render_subpage(pages::CUSTOMERS, "Endpoint", page.content(&live)))
 }
 
 pub async fn resend(
@@ -78,20 +95,38 @@ pub async fn resend(
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     session.authorize(Either(Permission::Webhooks, Permission::Support))?;
-    let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.first_value(name));
+    let resend = |app, message, endpoint| WebhookAction::Resend(Resend { app, message, endpoint });
+    act_on_message(&console, (&uri, &form), ("resent", resend), deadline).await
+}
+
+pub async fn skip(
+    State(console): State<Arc<Console>>,
+    session: ConsoleSession,
+    uri: Uri,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Redirect, ErrorPage> {
+    session.authorize(Unbound(Permission::Webhooks))?;
+    let skip = |app, message, endpoint| WebhookAction::Skip(SkipDelivery { app, message, endpoint });
+    act_on_message(&console, (&uri, &form), ("skipped", skip), deadline).await
+}
+
+/// Submits an action for the form's message, and redirects to the same search and page of the endpoint.
+async fn act_on_message(
+    console: &Console,
+    (uri, form): (&Uri, &Form),
+    (done, action): (&str, impl FnOnce(AppRef, MessageRef, EndpointRef) -> WebhookAction),
+    deadline: Instant,
+) -> Result<Redirect, ErrorPage> {
+    let [owner, endpoint, message, q, before] =
+        ["app", "endpoint", "message", "q", "before"].map(|name| form.first_value(name));
     for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
         audit::add_event_detail(name, value);
     }
-    let back = pages::endpoint::path(owner, endpoint, &[("done", "resent"), ("of", message)]);
+    let back = pages::endpoint::path(owner, endpoint, &[("q", q), ("before", before), ("done", done), ("of", message)]);
     let (app, endpoint) = parse_endpoint_ids(owner, endpoint)?;
     let message = MessageRef::parse(message).map_err(|_| Problem::not_found("there is no such message"))?;
-    let resend = WebhookAction::Resend(Resend { app: AppRef::Id(app), message, endpoint });
-    submit_action::<()>(
-        &console.services,
-        resend,
-        form_key::request_key(&console.services, app, &uri, &form),
-        deadline,
-    )
-    .await?;
+    let request = form_key::request_key(&console.services, app, uri, form);
+    submit_action::<()>(&console.services, action(AppRef::Id(app), message, endpoint), request, deadline).await?;
     Ok(Redirect::to(&back))
 }

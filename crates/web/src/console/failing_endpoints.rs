@@ -20,7 +20,7 @@ use super::{
     Console, nodes,
     pages::endpoint::{display_url, origin},
 };
-use crate::slowed_endpoints;
+use crate::{portal::deliveries::DeliveryReader, slowed_endpoints};
 
 /// The most failing endpoints that are listed.
 const ROWS_MAX: usize = 100;
@@ -46,6 +46,8 @@ pub struct FailingEndpointRow {
     /// The endpoint's account, or `None` if its shard didn't respond.
     pub account: Option<String>,
     pub is_disabled: bool,
+    /// Whether later messages wait for an exhausted one.
+    pub is_blocked: bool,
 }
 
 #[derive(Default)]
@@ -88,6 +90,7 @@ pub async fn list(console: &Console) -> FailingEndpointList {
                         address,
                         account: None,
                         is_disabled: false,
+                        is_blocked: false,
                     });
                 }
                 Ok(None) | Err(_) => drop(checked.outdated.insert(report_key(report))),
@@ -104,8 +107,8 @@ pub async fn list(console: &Console) -> FailingEndpointList {
     list
 }
 
-/// Checks that a report is still valid. Returns `None` if the endpoint has a different URL or has succeeded since, and
-/// a `not_found` error if it is deleted.
+/// Checks that a report is still valid. Returns `None` if the endpoint has a different URL or has succeeded since, unless
+/// it is blocked. Returns a `not_found` error if it is deleted.
 async fn recheck_report(
     services: &Services,
     report: &FailingEndpoint,
@@ -125,12 +128,21 @@ async fn recheck_report(
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.response.started_wall_ms > report.last_wall_ms
     });
-    if has_recovered || has_moved {
+    let reader = DeliveryReader { services, owner: report.app, endpoint: &found, deadline };
+    let is_blocked =
+        report.app != AppId::OPERATIONAL && !reader.blocking_messages(last.items.first()).await?.is_empty();
+    if (has_recovered || has_moved) && !is_blocked {
         return Ok(None);
     }
     let view: AppView = run_query(services, WebhookQuery::App { app }, deadline).await?;
     let (address, account) = (display_url(&found, true), Some(view.account()));
-    Ok(Some(FailingEndpointRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
+    Ok(Some(FailingEndpointRow {
+        reported: report.clone(),
+        address,
+        account,
+        is_disabled: found.spec.disabled,
+        is_blocked,
+    }))
 }
 
 pub struct ThrottledEndpointRow {

@@ -99,8 +99,14 @@ pub async fn show(
         None => return Err(inbox_not_found().into()),
     };
     let refusals = nodes::query_inbox_rejections(&console, &inbox).await;
-    let page =
-        pages::inbox::InboxPage { inbox: &inbox, route, stored: stored.as_ref(), refusals: &refusals, events: &events };
+    let page = pages::inbox::InboxPage {
+        inbox: &inbox,
+        route,
+        stored: stored.as_ref(),
+        refusals: &refusals,
+        events: &events,
+        sees_gates: session.has_permission(Permission::Gates),
+    };
     Ok(session.render_subpage(pages::GATES, inbox.as_str(), page.content(&shown)))
 }
 

@@ -44,7 +44,7 @@ use onceward_services::Services;
 use onceward_settings::Permission;
 use pages::ErrorPage;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use session::ConsoleSession;
 
 use crate::page::{self, Form, ui};
@@ -98,6 +98,7 @@ pub fn page_routes() -> PageRouter<Arc<Console>> {
         .route("/console/customer/plan", post(customers::assign_plan_or_anchor), Change(AuditSection::Cluster))
         .route("/console/endpoint", get(endpoint::show), Unaudited)
         .route("/console/endpoint/resend", post(endpoint::resend), Change(AuditSection::Cluster))
+        .route("/console/endpoint/skip", post(endpoint::skip), Change(AuditSection::Cluster))
         .route("/console/key", get(keys::show), Unaudited)
         .route("/console/keys", get(keys::list), Unaudited)
         .route("/console/keys/{action}", post(keys::settle), Change(AuditSection::Cluster))
@@ -206,7 +207,8 @@ async fn gates_page(
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Gates))?;
     let gates = console.services.node.list_gates(deadline).await.map_err(Problem::from)?;
-    let content = pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &Form::default(), None);
+    let content =
+        pages::gates::content(&session, &gates, &nodes::query_gate_reports(&console).await, &Form::default(), None);
     Ok(session.render_page(pages::GATES, nodes::with_missing_nodes(&console, content).await))
 }
 
@@ -218,21 +220,38 @@ async fn explain_request(
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Gates))?;
     let gates = console.services.node.list_gates(deadline).await.map_err(Problem::from)?;
-    let headers = form.first_value("headers").lines().filter_map(|line| line.split_once(':'));
-    let headers: serde_json::Map<String, Value> =
-        headers.map(|(name, value)| (name.trim().to_owned(), value.trim().into())).collect();
-    let request = json!({ "method": form.first_value("method"), "path": form.first_value("path"), "headers": headers })
-        .to_string();
-    let explained =
-        explain::explain_request(&console.gateway, form.first_value("gate"), request.as_bytes(), deadline).await;
+    let explained = match request_to_explain(&form) {
+        Ok(request) => {
+            explain::explain_request(&console.gateway, form.first_value("gate"), request.as_bytes(), deadline).await
+        }
+        Err(problem) => Err(problem),
+    };
     let result_markup = match &explained {
-        Ok(explained) => pages::gates::render_explanation(explained),
+        Ok(explained) => pages::gates::render_explanation(explained, session.has_permission(Permission::Limits)),
         Err(problem) => ui::error_notice(problem),
     };
     Ok(session.render_page(
         pages::GATES,
-        pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &form, Some(&result_markup)),
+        pages::gates::content(
+            &session,
+            &gates,
+            &nodes::query_gate_reports(&console).await,
+            &form,
+            Some(&result_markup),
+        ),
     ))
+}
+
+/// Returns the API's JSON for the form that tests a request. A header that comes twice is two members with one name.
+fn request_to_explain(form: &Form) -> Result<String, Problem> {
+    let member = |line: &str| match line.split_once(':') {
+        Some((name, value)) => Ok(format!("{}: {}", json!(name.trim()), json!(value.trim()))),
+        None => Err(Problem::invalid("each header needs a colon after its name, like Idempotency-Key: 17")),
+    };
+    let lines = form.first_value("headers").lines().filter(|line| !line.trim().is_empty());
+    let headers = lines.map(member).collect::<Result<Vec<_>, _>>()?.join(", ");
+    let [method, path, body] = ["method", "path", "body"].map(|name| json!(form.first_value(name)));
+    Ok(format!(r#"{{"method": {method}, "path": {path}, "headers": {{{headers}}}, "body": {body}}}"#))
 }
 
 async fn webhooks_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {

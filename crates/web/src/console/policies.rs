@@ -12,7 +12,6 @@ use maud::Markup;
 use onceward_core::limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX};
 use onceward_http::{
     audit,
-    auth::AccessRequirement::Unbound,
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
@@ -77,7 +76,7 @@ pub async fn list(
 }
 
 pub async fn new_policy_page(session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.authorize(Unbound(Permission::Policies))?;
+    session.authorize_policy_form()?;
     let form = Form(vec![("algorithm".to_owned(), "token_bucket".to_owned())]);
     Ok(session.render_subpage(
         pages::POLICIES,
@@ -92,7 +91,7 @@ pub async fn create(
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.authorize(Unbound(Permission::Policies))?;
+    session.authorize_policy_form()?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let name = form.first_value("name").trim();
     audit::add_event_detail("policy", name);
@@ -195,7 +194,7 @@ async fn render_policy_page(
         }
     };
     let assignments = async {
-        if policy.spec.plans.is_empty() || !session.has_permission(Permission::Limits) {
+        if policy.spec.plans.is_empty() {
             return None;
         }
         Some(limits::assignments::list_page(&console.services, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
@@ -227,6 +226,7 @@ async fn render_policy_page(
         may_change,
         may_reset,
         may_ban: session.may_ban(policy),
+        sees_bans: session.sees_bans(),
     };
     session.render_subpage(
         pages::POLICIES,
@@ -242,7 +242,7 @@ pub async fn submit_edit(
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.authorize(Unbound(Permission::Policies))?;
+    session.authorize_policy_form()?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     edit(&console, &session, &name, &form, false, deadline).await
 }
@@ -255,7 +255,7 @@ pub async fn preview_edit(
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.authorize(Unbound(Permission::Policies))?;
+    session.authorize_policy_form()?;
     edit(&console, &session, &name, &Form::read(request, FORM_BYTES_MAX).await?, true, deadline).await
 }
 
@@ -293,9 +293,10 @@ async fn edit(
         Ok(preview) => (preview, None),
         Err(NotSaved { feedback, problem }) => (feedback, Some(Extension(problem))),
     };
-    let key = if session.has_permission(Permission::Limits) { form.first_value("key") } else { "" };
-    let (shown, form) =
-        (ConsoleQuery { key: key.to_owned(), ..ConsoleQuery::default() }, merged.as_ref().unwrap_or(form));
+    let (shown, form) = (
+        ConsoleQuery { key: form.first_value("key").to_owned(), ..ConsoleQuery::default() },
+        merged.as_ref().unwrap_or(form),
+    );
     Ok((refused, render_policy_page(console, session, &policy, form, &shown, Some(feedback), deadline).await)
         .into_response())
 }
@@ -307,5 +308,6 @@ async fn render_preview(console: &Console, before: &Policy, wanted: &PolicySpec)
         return ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.");
     }
     let (hour, now_ms) = (nodes::query_policy_hour_report(console, before.name.as_str()).await, now_ms());
-    pages::policy::render_edit_preview(hour.simulate_policy(&before.spec, now_ms), hour.simulate_policy(wanted, now_ms))
+    let [present, wanted] = [&before.spec, wanted].map(|spec| (spec, hour.simulate_policy(spec, now_ms)));
+    pages::policy::render_edit_preview(present, wanted)
 }

@@ -8,7 +8,7 @@ use axum::{
 };
 use futures::future::{join_all, try_join_all};
 use maud::Markup;
-use onceward_core::limits::{PlanChoice, Policy};
+use onceward_core::limits::Policy;
 use onceward_http::{
     audit,
     auth::AccessRequirement::{Either, Unbound},
@@ -18,9 +18,9 @@ use onceward_http::{
 use onceward_services::{
     Services,
     limits::{
+        ban_list::ban_of_key,
         refusal_list::{self, RefusalsBody, RefusedBody},
         reset,
-        usage::query_usage,
     },
 };
 use onceward_settings::Permission;
@@ -118,7 +118,7 @@ async fn build_refusal_table(
         let Some(policy) = services.node.cached_policy(&row.policy) else {
             return RefusedKeyState { may_reset: false, may_ban: false, ban: BanState::Over };
         };
-        let may_be_banned = ["banned", "rate"].contains(&row.reason) && !row.shadow;
+        let may_be_banned = ["banned", "rate", "no_plan"].contains(&row.reason) && !row.shadow;
         let ban =
             if may_be_banned { read_ban_state(services, &policy, &row.key, deadline).await } else { BanState::Unknown };
         RefusedKeyState { may_reset: session.may_reset(&policy), may_ban: session.may_ban(&policy), ban }
@@ -127,9 +127,9 @@ async fn build_refusal_table(
 }
 
 async fn read_ban_state(services: &Services, policy: &Policy, key: &str, deadline: Instant) -> BanState {
-    match query_usage(services, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
-        Ok(Some(left_ms)) if !policy.spec.is_shadow => BanState::Running { left_ms },
-        Ok(_) => BanState::Over,
+    match ban_of_key(services, policy, key, deadline).await {
+        Ok(Some(ban)) => BanState::Running { left_ms: ban.banned_for_ms, is_enforced: ban.enforced },
+        Ok(None) => BanState::Over,
         Err(_) => BanState::Unknown,
     }
 }
@@ -145,18 +145,16 @@ pub async fn reset_key(
     let key = form.first_value("key");
     audit::add_event_detail("key", key);
     let (services, lifts_ban) = (&console.services, form.has("ban"));
-    if lifts_ban {
-        let stored = reset::resolve_policy(
-            services,
-            &reset::build_reset_command(policy.clone(), key.to_owned())?.policy,
-            deadline,
-        )
-        .await?;
-        if query_usage(services, &stored, key, PlanChoice::LastUsed, deadline).await?.banned_for_ms.is_none() {
-            audit::add_event_detail("changed", "nothing");
-            return Ok(pages::key_actions::redirect_back(&form, key, "not-banned"));
-        }
+    let command = reset::build_reset_command(policy.clone(), key.to_owned())?;
+    let stored = reset::resolve_policy(services, &command.policy, deadline).await?;
+    let is_banned = ban_of_key(services, &stored, &command.key, deadline).await?.is_some();
+    if lifts_ban && !is_banned {
+        audit::add_event_detail("changed", "nothing");
+        return Ok(pages::key_actions::redirect_back(&session, &form, key, "not-banned"));
     }
     reset::reset_bucket(services, &caller, policy, key.to_owned(), deadline).await?;
-    Ok(pages::key_actions::redirect_back(&form, key, if lifts_ban { "lifted" } else { "filled" }))
+    if is_banned {
+        audit::add_event_detail("ban", "lifted");
+    }
+    Ok(pages::key_actions::redirect_back(&session, &form, key, if is_banned { "lifted" } else { "filled" }))
 }

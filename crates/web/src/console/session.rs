@@ -46,6 +46,22 @@ impl ConsoleSession {
         self.caller.check_access(AccessRequirement::Unbound(permission)).is_ok()
     }
 
+    /// Returns whether the session may open a customer's page, of which each of these permissions shows a section.
+    pub fn sees_customers(&self) -> bool {
+        let permissions = [Permission::Limits, Permission::Keys, Permission::Webhooks, Permission::Support];
+        permissions.into_iter().any(|permission| self.has_permission(permission))
+    }
+
+    pub fn sees_bans(&self) -> bool {
+        self.has_permission(Permission::Policies) || self.has_permission(Permission::Support)
+    }
+
+    /// Checks that the session may use the form of a policy, which shows the policy too.
+    pub fn authorize_policy_form(&self) -> Result<Caller, Problem> {
+        self.authorize(AccessRequirement::Unbound(Permission::Policies))?;
+        self.authorize(Permission::Limits)
+    }
+
     pub fn may_reset(&self, policy: &Policy) -> bool {
         self.has_permission(Permission::Policies)
             || (self.has_permission(Permission::Support) && policy.spec.kind.is_rate())

@@ -87,9 +87,24 @@ pub fn format_rate(text: &str) -> String {
     grouped.unwrap_or_else(|| text.to_owned())
 }
 
+/// Reads a number or a rate as [`format_number`] and [`format_rate`] write it. Any other comma stays, so `1,5` is never 15.
+pub fn without_digit_groups(text: &str) -> String {
+    let (amount, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
+    match amount.replace(',', "").parse() {
+        Ok(number) if format_number(number) == amount => format!("{number}{rest}"),
+        _ => text.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_commas_between_thousands_are_dropped() {
+        let texts = ["1,000/min", "12,345,678", "1,5/s", "10,00", "unlimited"].map(without_digit_groups);
+        assert_eq!(texts, ["1000/min", "12345678", "1,5/s", "10,00", "unlimited"]);
+    }
 
     #[test]
     fn times_are_shown_relative_to_now() {

@@ -115,9 +115,24 @@ impl UsageMeter {
         limit > 0 && remaining == 0 && (used > 0 || reserved > 0) && banned_for_ms.is_none() && !exempt
     }
 
+    /// Returns whether the limit refuses the key's next request, for whatever reason.
+    pub fn refuses(&self) -> bool {
+        !self.usage.exempt && (self.usage.remaining == 0 || self.usage.banned_for_ms.is_some())
+    }
+
+    /// Returns what the key has used, including its reservations, as a period's history counts it.
+    fn used(&self) -> u64 {
+        self.usage.used.saturating_add(self.reserved_units())
+    }
+
+    fn reserved_units(&self) -> u64 {
+        // A leased slot is already counted in `used`.
+        if self.usage.algorithm == "concurrency" { 0 } else { self.usage.reserved }
+    }
+
     /// Returns the used share of what the plan includes, in thousandths. Credits and overage take it above 1000.
     pub fn used_per_mille(&self) -> u128 {
-        u128::from(self.usage.used) * 1_000 / u128::from(self.allowance().unwrap_or(0).max(1))
+        u128::from(self.used()) * 1_000 / u128::from(self.allowance().unwrap_or(0).max(1))
     }
 
     /// Renders the first line of [`UsageMeter::to_markup`] in a few words.
@@ -129,8 +144,9 @@ impl UsageMeter {
             (_, Some(tokens)) => {
                 html! { (format_number(tokens)) " of " (pluralize(self.usage.limit, "token")) " left" }
             }
-            (Some(0), None) => html! { (format_number(self.usage.used)) " used" },
-            (Some(allowance), None) => html! { (format_number(self.usage.used)) " of " (format_number(allowance)) },
+            (Some(0), None) if self.refuses() => html! { "No credits left" },
+            (Some(0), None) => html! { (format_number(self.used())) " used" },
+            (Some(allowance), None) => html! { (format_number(self.used())) " of " (format_number(allowance)) },
         }
     }
 
@@ -207,10 +223,8 @@ impl UsageMeter {
     }
 
     fn render_quota_or_slots(&self, limit: u64) -> Markup {
-        let UsageBody { used, remaining, reserved, debt, reset_after_ms, period, algorithm, billing, .. } = self.usage;
-        let is_slots = algorithm == "concurrency";
-        // A leased slot is already counted in `used`.
-        let reserved = if is_slots { 0 } else { reserved };
+        let UsageBody { remaining, debt, reset_after_ms, period, algorithm, billing, .. } = self.usage;
+        let (is_slots, used, reserved) = (algorithm == "concurrency", self.used(), self.reserved_units());
         let percent = (u128::from(used) * 100).checked_div(limit.into()).unwrap_or(0) as u64;
         let tone = self.tone(percent >= WARN_AT_PERCENT, remaining == 0);
         html! {
@@ -218,7 +232,7 @@ impl UsageMeter {
                 strong { (format_number(used)) } @if limit > 0 { " of " (format_number(limit)) } @if is_slots { " in use" } @else { " used" } " "
                 @if remaining == 0 { (self.limit_reached_badge()) } @else if limit > 0 { span.share { (percent) "%" } }
             }
-            @if limit > 0 { (stacked_bar(&[(tone.class(), used), ("reserved", reserved)], limit)) }
+            @if limit > 0 { (stacked_bar(&[(tone.class(), self.usage.used), ("reserved", reserved)], limit)) }
             ul.facts {
                 @if self.overage_cap != UNLIMITED && limit > 0 { li { (format_number(remaining)) " remaining" } }
                 @if let Some(billing) = billing {
@@ -230,7 +244,7 @@ impl UsageMeter {
                         li { (format_number(billing.overage)) " overage" }
                     }
                 }
-                @if reserved > 0 { li { (format_number(reserved)) " reserved" } }
+                @if reserved > 0 { li { "Includes " (format_number(reserved)) " reserved" } }
                 @if debt > 0 { li { (format_number(debt)) " over the limit" } }
                 @if let Some(period) = period.filter(|_| limit > 0) {
                     li.period { "Resets in " (format_duration(reset_after_ms)) ", " (instant_in_zone(period.end, &self.zone)) }

@@ -110,6 +110,14 @@ async fn recover(
     })
 }
 
+/// Returns the page that had a message's button: the endpoint's, or the message's own.
+fn page_after(form: &Form, (endpoint, message): (&str, &str), done: &str) -> String {
+    match form.first_value("back") {
+        "endpoint" => format!("/portal/endpoint/{endpoint}{}", Pressed::new(done, message).query()),
+        _ => format!("/portal/endpoint/{endpoint}/message/{message}?done={done}"),
+    }
+}
+
 pub async fn resend_message(
     State(services): State<Services>,
     session: PortalSession,
@@ -118,7 +126,7 @@ pub async fn resend_message(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
+    let back = page_after(&form, (&endpoint, &message), "resent");
     let (message, endpoint) = (parse_message_ref(&message)?, parse_endpoint_ref(&endpoint)?);
     let resend = WebhookAction::Resend(Resend { app: session.app_ref(), message, endpoint });
     submit_action::<()>(&services, resend, form_key::request_key(&services, session.app.id, &uri, &form), deadline)
@@ -134,7 +142,7 @@ pub async fn skip_message(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
+    let back = page_after(&form, (&endpoint, &message), "skipped");
     let (message, endpoint) = (parse_message_ref(&message)?, parse_endpoint_ref(&endpoint)?);
     let skip = WebhookAction::Skip(SkipDelivery { app: session.app_ref(), message, endpoint });
     submit_action::<()>(&services, skip, form_key::request_key(&services, session.app.id, &uri, &form), deadline)

@@ -3,6 +3,7 @@
 //! A delivery is pending both before its first attempt and between retries. Only its attempts tell the two apart.
 
 use futures::future::try_join_all;
+use onceward_core::format::Capability;
 use onceward_core::webhooks::{
     AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,
     EndpointKey, EndpointMessageView, EndpointRef, EndpointView, Id, ListPage, MessageFilter, MessageId, MessageRef,
@@ -51,9 +52,11 @@ impl DeliveryRow {
     }
 }
 
-/// An endpoint's current health: its last attempt, and whether it is throttled.
+/// An endpoint's current health: its last attempt, and whether it is blocked or throttled.
 pub struct EndpointHealth {
     pub last_attempt: Option<AttemptView>,
+    /// The exhausted messages that later ones wait for, oldest first.
+    pub blocking: Vec<MessageId>,
     pub slowed: Option<SlowedEndpoint>,
 }
 
@@ -82,23 +85,50 @@ impl DeliveryReader<'_> {
     }
 
     pub async fn health(self) -> Result<EndpointHealth, Problem> {
-        let (last_attempt, slowed) = tokio::join!(
-            self.last_attempt(),
+        let (health, slowed) = tokio::join!(
+            self.stored_health(),
             slowed_endpoints::query_throttled_endpoints(self.services, Some(self.owner))
         );
-        Ok(EndpointHealth { last_attempt: last_attempt?, slowed: slowed.get(&self.endpoint_key()).copied() })
+        Ok(EndpointHealth { slowed: slowed.get(&self.endpoint_key()).copied(), ..health? })
     }
 
     fn endpoint_key(self) -> EndpointKey {
         EndpointKey { app: self.owner, endpoint: self.endpoint.id }
     }
 
-    /// Returns the endpoint's last attempt, unless that went to a previous URL. Of an earlier release's attempt, only the origin tells.
-    async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
-        let mut found = self.attempts(AttemptFilter::default(), newest_first_page(None, 1)).await?;
-        let spec = &self.endpoint.spec;
+    /// Returns what the shard knows of the endpoint's health. An attempt that went to a previous URL doesn't count. Of an
+    /// earlier release's attempt, only the origin tells.
+    async fn stored_health(self) -> Result<EndpointHealth, Problem> {
+        let last = self.latest_attempts(1).await?.pop();
+        let (spec, blocking) = (&self.endpoint.spec, self.blocking_messages(last.as_ref()).await?);
         let present = [recorded_url(&spec.url), spec.public_url()];
-        Ok(found.items.pop().filter(|attempt| present.contains(&attempt.response.url)))
+        let last_attempt = last.filter(|attempt| present.contains(&attempt.response.url));
+        Ok(EndpointHealth { last_attempt, blocking, slowed: None })
+    }
+
+    /// Returns the exhausted messages that later ones wait for. A queue that was blocked before format 10 doesn't name
+    /// its message, so that of the endpoint's `last` attempt is looked at too.
+    pub async fn blocking_messages(self, last: Option<&AttemptView>) -> Result<Vec<MessageId>, Problem> {
+        let ((app, endpoint), mut blocking) = (self.app_and_endpoint_refs(), Vec::new());
+        if self.services.node.format().supports(Capability::BlockingMessages) {
+            blocking =
+                run_query(self.services, WebhookQuery::BlockingMessages { app, endpoint }, self.deadline).await?;
+        }
+        if let Some(last) = last.filter(|last| has_failed(last) && blocking.is_empty()) {
+            let delivery = self.find_delivery(MessageRef::Id(last.message)).await?.map(|it| it.message);
+            blocking
+                .extend(delivery.filter(|it| it.blocks && it.status == DeliveryStatus::Failed).map(|it| it.message.id));
+        }
+        Ok(blocking)
+    }
+
+    /// Returns whether a message is being sent, or waits for its turn.
+    pub async fn has_pending(self) -> Result<bool, Problem> {
+        let (app, endpoint) = self.app_and_endpoint_refs();
+        let (filter, status, page) =
+            (MessageFilter::default(), Some(DeliveryStatus::Pending), newest_first_page(None, 1));
+        let query = WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload: false, page };
+        Ok(!run_query::<ListPage<EndpointMessageView>>(self.services, query, self.deadline).await?.items.is_empty())
     }
 
     /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
@@ -289,21 +319,21 @@ pub async fn list_endpoints_with_health(
     before: Option<Id>,
     deadline: Instant,
 ) -> Result<(ListPage<EndpointView>, Vec<EndpointHealth>), Problem> {
-    /// The page size. Each endpoint takes one more query.
+    /// The page size. Each endpoint takes further queries.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest_first_page(before, ENDPOINTS) };
     let mut found: ListPage<EndpointView> = run_query(services, query, deadline).await?;
     found.items.iter_mut().for_each(|endpoint| decrypt_secret_path(services, &mut endpoint.spec));
     let all = Vec::from_iter(found.items.iter().map(|endpoint| DeliveryReader { services, owner, endpoint, deadline }));
-    let (attempts, slowed) = tokio::join!(
-        try_join_all(all.iter().map(|it| it.last_attempt())),
+    let (stored, slowed) = tokio::join!(
+        try_join_all(all.iter().map(|it| it.stored_health())),
         slowed_endpoints::query_throttled_endpoints(services, Some(owner))
     );
-    let health = |(it, last_attempt): (&DeliveryReader<'_>, _)| EndpointHealth {
-        last_attempt,
+    let health = |(it, stored): (&DeliveryReader<'_>, _)| EndpointHealth {
         slowed: slowed.get(&it.endpoint_key()).copied(),
+        ..stored
     };
-    let health = all.iter().zip(attempts?).map(health).collect();
+    let health = all.iter().zip(stored?).map(health).collect();
     Ok((found, health))
 }
 

@@ -13,7 +13,7 @@ use onceward_services::{
 };
 use serde_json::{json, value::RawValue};
 
-use crate::page::Form;
+use crate::page::{Form, text::without_digit_groups};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -53,6 +53,12 @@ impl Form {
         self.first_value("polling") == "true"
     }
 
+    /// Returns the event types that are checked or typed.
+    pub fn event_types(&self) -> impl Iterator<Item = &str> {
+        let typed = self.first_value("otherEventTypes").split(|it: char| it == ',' || it.is_whitespace());
+        self.values("eventTypes").chain(typed.filter(|name| !name.is_empty()))
+    }
+
     pub fn has_event_type(&self, name: &str) -> bool {
         self.values("eventTypes").any(|chosen| chosen == name)
     }
@@ -75,7 +81,7 @@ impl Form {
 
     /// Returns the JSON text of each field. If no event type is chosen, the endpoint gets all of them.
     fn json_fields(&self) -> BTreeMap<&'static str, String> {
-        let types = Some(BTreeSet::from_iter(self.values("eventTypes"))).filter(|types| !types.is_empty());
+        let types = Some(BTreeSet::from_iter(self.event_types())).filter(|types| !types.is_empty());
         // Normalize as browsers do, which drop the line endings in an input and replace NUL.
         let text =
             |name: &str| self.first_value(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim().to_owned();
@@ -84,7 +90,8 @@ impl Form {
         fields.extend((!self.is_polled_endpoint()).then(|| ("url", json!(text("url")))));
         fields.extend(optional("ordering").map(|ordering| ("ordering", json!(ordering))));
         // Anything that isn't a number stays a string, so that the API's validation reports the field.
-        let rate = optional("throttleRate").map(|text| text.parse::<u64>().map_or(json!(text), |rate| json!(rate)));
+        let rate = optional("throttleRate")
+            .map(|text| without_digit_groups(&text).parse::<u64>().map_or(json!(text), |rate| json!(rate)));
         // The form of a polling endpoint lacks some of these options, so include each only if it is present.
         fields.extend(self.has("throttleRate").then(|| ("throttleRate", json!(rate))));
         fields.extend(self.has("preset").then(|| ("preset", json!(optional("preset")))));

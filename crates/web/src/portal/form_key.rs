@@ -13,6 +13,8 @@ use onceward_core::{
 };
 use onceward_services::Services;
 use onceward_shard::OsEntropy;
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::page::{Form, ui};
 
@@ -20,7 +22,30 @@ const FIELD: &str = "once";
 
 /// Renders the hidden field of a new form.
 pub fn new_field() -> Markup {
-    ui::hidden_field(FIELD, &format!("{:032x}", OsEntropy.nonce()))
+    ui::hidden_field(FIELD, &new_value())
+}
+
+/// The random value of the forms in a part of a page that is reloaded. It lasts as long as the page, so the part changes
+/// only with its content, and a form acts once across reloads.
+#[derive(Deserialize)]
+pub struct PageKey {
+    #[serde(default = "new_value")]
+    once: String,
+}
+
+impl PageKey {
+    pub fn field(&self) -> Markup {
+        ui::hidden_field(FIELD, &self.once)
+    }
+
+    /// Returns the `hx-vals` with which htmx sends the value back.
+    pub fn htmx_values(&self) -> String {
+        json!({ FIELD: self.once }).to_string()
+    }
+}
+
+fn new_value() -> String {
+    format!("{:032x}", OsEntropy.nonce())
 }
 
 /// Renders the hidden field of a form that may have been submitted before. It keeps its value, because a submission

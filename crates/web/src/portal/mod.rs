@@ -304,17 +304,22 @@ async fn status_fragment(
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(pressed): Query<Pressed>,
+    Query(key): Query<form_key::PageKey>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
     let deliveries = DeliveryReader { services: &services, owner: session.app.id, endpoint: &found, deadline };
-    Ok(render_state(deliveries, &pressed).await?)
+    Ok(render_state(deliveries, &pressed, &key).await?)
 }
 
 /// Renders an endpoint's status, below the notice about the last button. Both follow the state while the page is open.
-async fn render_state(deliveries: DeliveryReader<'_>, pressed: &Pressed) -> Result<Markup, Problem> {
+async fn render_state(
+    deliveries: DeliveryReader<'_>,
+    pressed: &Pressed,
+    key: &form_key::PageKey,
+) -> Result<Markup, Problem> {
     let (notice, health) = tokio::try_join!(pressed.endpoint_notice(deliveries), deliveries.health())?;
-    Ok(pages::endpoint::render_status_line(deliveries.endpoint, &health, notice))
+    Ok(pages::endpoint::render_status_line(deliveries.endpoint, &health, notice, key))
 }
 
 async fn stats_fragment(
@@ -335,6 +340,7 @@ async fn endpoint_page(
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<PortalQuery>,
     Query(pressed): Query<Pressed>,
+    Query(key): Query<form_key::PageKey>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
@@ -344,7 +350,7 @@ async fn endpoint_page(
     let shown = EndpointPage {
         endpoint: &found,
         owner: session.app.id,
-        state: render_state(deliveries, &pressed).await?,
+        state: render_state(deliveries, &pressed, &key).await?,
         stats: deliveries.stats().await?,
         secret: secret::newest_secret(&services, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
         headers: headers::fetch_headers(&services, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
@@ -352,6 +358,7 @@ async fn endpoint_page(
         examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
         shown: &shown,
         pressed: &pressed,
+        key: &key,
     };
     Ok(render_page(&session, "Endpoint", shown.content()))
 }

@@ -109,6 +109,9 @@ impl Pressed {
             JobState::Finished if sent == 0 && reader.endpoint.spec.disabled => {
                 notice(Tone::Warning, "Nothing more was queued. What is pending is sent once the endpoint is enabled.")
             }
+            JobState::Finished if sent == 0 && reader.has_pending().await? => {
+                notice(Tone::Info, "Nothing more was queued. The pending messages are on their way already.")
+            }
             JobState::Finished if sent == 0 => {
                 notice(Tone::Info, "Nothing was resent: there are no such messages whose payload is still kept.")
             }

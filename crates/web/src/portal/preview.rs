@@ -53,6 +53,7 @@ pub async fn preview_messages(
             id: message.id,
             event_type: message.event_type.clone(),
             wall_ms: message.created_wall_ms,
+            is_test: message.is_test(),
         };
         let is_matched = filter.as_ref().is_none_or(|filter| filter.matches_payload(&payload));
         let body = if is_matched { options.render_body(&event, &payload) } else { Ok(payload) };

@@ -14,7 +14,7 @@ use crate::{
     until,
 };
 
-fn cluster() -> Builder {
+pub(super) fn cluster() -> Builder {
     let builder = Cluster::builder().data_shards(1).set("webhooks.timeout_ms", 120_000);
     builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()])
 }
@@ -29,7 +29,7 @@ async fn each_button_acts_once_and_tells_the_truth_on_a_stale_page() {
 }
 
 /// Sends a request to the portal, and returns the page that follows. It is empty after an error.
-async fn portal(api: &ApiClient, token: &str, path: &str, form: Option<&str>) -> String {
+pub(super) async fn portal(api: &ApiClient, token: &str, path: &str, form: Option<&str>) -> String {
     let cookie = format!("onceward-portal={token}");
     let headers = [("cookie", cookie.as_str()), ("content-type", "application/x-www-form-urlencoded")];
     let (method, body) = form.map_or(("GET", Vec::new()), |form| ("POST", form.into()));
@@ -38,7 +38,7 @@ async fn portal(api: &ApiClient, token: &str, path: &str, form: Option<&str>) ->
 }
 
 /// Returns the text that follows `before` in a page, up to a quotation mark.
-fn after(page: &str, before: &str) -> String {
+pub(super) fn after(page: &str, before: &str) -> String {
     let (_, rest) = page.split_once(before).unwrap_or_else(|| panic!("no {before} in {page}"));
     rest.split('"').next().unwrap().replace("&amp;", "&")
 }

@@ -8,25 +8,25 @@ use serde_json::{Value, json};
 use crate::{WAIT_MAX, fixed, until};
 
 /// Returns the words of some HTML, with one space between them.
-fn words(html: &str) -> String {
+pub(super) fn words(html: &str) -> String {
     let texts = html.split('<').map(|part| part.split_once('>').map_or(part, |(_, text)| text));
     Vec::from_iter(texts.flat_map(str::split_whitespace)).join(" ")
 }
 
-async fn console_html(api: &ApiClient, page: &str) -> String {
+pub(super) async fn console_html(api: &ApiClient, page: &str) -> String {
     api.get(&format!("/console/{page}")).await.expect_status(200).body
 }
 
-async fn console_text(api: &ApiClient, page: &str) -> String {
+pub(super) async fn console_text(api: &ApiClient, page: &str) -> String {
     words(&console_html(api, page).await)
 }
 
-async fn spend(api: &ApiClient, item: Value) {
+pub(super) async fn spend(api: &ApiClient, item: Value) {
     api.try_check(&json!({ "checks": [item] })).await.unwrap().expect_status(200);
 }
 
 /// Returns a monthly quota, with further fields from `more`.
-fn quota(amount: u64, more: &Value) -> Value {
+pub(super) fn quota(amount: u64, more: &Value) -> Value {
     let mut policy = json!({ "algorithm": "calendar", "rate": format!("{amount}/month"), "timeout_ms": 2_000 });
     policy.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     policy
@@ -67,7 +67,7 @@ fn chart_sums(html: &str) -> Vec<(String, u64)> {
 }
 
 /// Waits until a page has these words.
-async fn wait_for_words(api: &ApiClient, page: &str, wanted: &str) {
+pub(super) async fn wait_for_words(api: &ApiClient, page: &str, wanted: &str) {
     until(&format!("{page} says {wanted}"), WAIT_MAX, async || console_text(api, page).await.contains(wanted)).await;
 }
 

@@ -144,7 +144,7 @@ async fn deliveries_are_signed_with_each_secret(svix: &SvixFixture) {
         assert!(delivery.is_signed_with(secret), "{secret}: {delivery:?}");
     }
     let kinds: Vec<&str> = delivery.header("svix-signature").split(' ').map(|one| &one[..3]).collect();
-    assert_eq!(kinds, ["v1,", "v1a", "v1,", "v1,"]);
+    assert_eq!(kinds, ["v1,", "v1a", "v2a", "v1,", "v1,"]);
 }
 
 async fn endpoint_headers_are_validated_and_stored(svix: &SvixFixture) {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{BANS_MAX, BANS_SEARCHED_MAX, POLICY_NAME_BYTES_MAX};
-use crate::limits::{counter::Bucket, policy::EffectiveRule, tx::PolicyChainCache};
+use crate::limits::{counter::Bucket, tx::PolicyChainCache};
 use crate::rows::{ReadRows, RowsError, Table, corruption_error, read, read_clock};
 use crate::time::ShardTime;
 
@@ -38,6 +38,14 @@ pub struct BansPage {
 }
 
 impl BansQuery {
+    /// Returns a query whose page begins with this key's ban, if it has one.
+    pub fn from_key(policy: &str, key: &str) -> BansQuery {
+        // No key has the byte 0xff, so no row lies between this cursor and the key's own.
+        let mut after = keys::ban_index(policy, key).to_vec();
+        after.pop().and_then(|last| last.checked_sub(1)).into_iter().for_each(|less| after.extend([less, 0xff]));
+        BansQuery { policy: Some(policy.to_owned()), texts: Vec::new(), after: Some(after.into()), limit: 1 }
+    }
+
     /// Returns one page of this shard's bans. `now` is the clock of the shard's leader.
     pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<BansPage, RowsError> {
         let prefix = match &self.policy {
@@ -75,8 +83,8 @@ impl BansQuery {
     }
 }
 
-/// Returns the key's active ban. Returns `None` if it has none, or if an edit of the policy has made the ban
-/// ineffective.
+/// Returns the key's active ban. One that an exemption or a shadow hides counts too, because it refuses again when
+/// that ends.
 fn active_ban(
     rows: &dyn ReadRows,
     chains: &mut PolicyChainCache,
@@ -84,8 +92,7 @@ fn active_ban(
     now: ShardTime,
 ) -> Result<Option<ListedBan>, RowsError> {
     let Some(chain) = chains.get(rows, policy)? else { return Ok(None) };
-    let spec = chain.spec();
-    if !spec.kind.is_rate() || spec.is_shadow || spec.resolve_rule(key, None) == EffectiveRule::Exempt {
+    if !chain.spec().kind.is_rate() {
         return Ok(None);
     }
     let bucket: Option<Bucket> = read(rows, &keys::bucket(policy, key))?;

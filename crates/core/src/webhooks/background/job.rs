@@ -299,6 +299,7 @@ impl WebhookTx<'_> {
                 let (spec, wall_ms) = (&cached.row.spec, job.wall_ms(self.now));
                 let mut is_wanted =
                     !is_forgotten && job.filter.matches(&message) && job.which.selects(before.as_ref(), spec, &message);
+                is_wanted = is_wanted && (before.is_some() || message.may_reach_other_endpoints(self.rows)?);
                 // Like the event types, the filter only applies to messages that have no delivery to this endpoint yet.
                 if is_wanted && let (None, Some(filter)) = (&before, &cached.filter) {
                     if filtered_bytes >= BATCH_FILTERED_BYTES_MAX {

@@ -243,7 +243,12 @@ pub fn read_message_metadata(
     id: MessageId,
 ) -> Result<Option<MessageMetadata>, RowsError> {
     let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
-    Ok(message.map(|it| MessageMetadata { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
+    Ok(message.map(|it| MessageMetadata {
+        id,
+        is_test: it.is_test(),
+        event_type: it.event_type,
+        wall_ms: it.created_wall_ms,
+    }))
 }
 
 /// Returns at most `limit` endpoints of the shard, starting after `after`.

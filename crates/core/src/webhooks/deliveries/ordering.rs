@@ -14,14 +14,19 @@ use super::{
     outcome::DeliveryStatus,
 };
 use crate::{
-    codec::{self, keys},
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
     faults::{self, Fault},
+    format::{Capability, Format},
     id::MessageId,
     names::{AppRef, EndpointRef, MessageRef},
     replay,
-    rows::{RowsError, Table, corruption_error, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{
+        bounds::{BLOCKING_MESSAGES_MAX, QUEUES_SEARCHED_MAX},
         command::{ActionResult, WebhookRefusal, WebhookReply},
         rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedMessageRow},
         transaction::{WebhookTx, find_message},
@@ -117,7 +122,8 @@ impl WebhookTx<'_> {
         let before: Option<QueueRow> = read(self.rows, &row)?;
         let ticket = before.map_or(0, |before| before.last.saturating_add(1));
         let position = Some(QueuePosition { queue, ticket, blocks: false });
-        self.put(row, &QueueRow { first: before.map_or(ticket, |before| before.first), last: ticket });
+        let empty = QueueRow { first: ticket, last: ticket, blocked_by: None };
+        self.put(row, &QueueRow { last: ticket, ..before.unwrap_or(empty) });
         if before.is_none() {
             self.add_to_due_index(endpoint, message, now, payload_bytes);
             return Ok((Some(now), position));
@@ -153,7 +159,7 @@ impl WebhookTx<'_> {
         let first =
             keys::parse_trailing_number(&key).ok_or_else(|| corruption_error(Table::State, &key, "has no ticket"))?;
         self.delete(key);
-        self.put(row, &QueueRow { first, ..known });
+        self.put(row, &QueueRow { first, blocked_by: None, ..known });
         self.decrement_queued(endpoint)?;
         let row = keys::delivery(endpoint, message);
         let delivery: Option<DeliveryRow> = read(self.rows, &row)?;
@@ -161,6 +167,22 @@ impl WebhookTx<'_> {
         let due = since.advanced_to(self.now);
         self.put(row, &DeliveryRow { due: Some(due), ..delivery });
         self.add_to_due_index(endpoint, message, due, payload_bytes);
+        Ok(())
+    }
+
+    /// Notes in a queue that its head is exhausted.
+    pub(crate) fn mark_queue_blocked(
+        &mut self,
+        endpoint: EndpointKey,
+        queue: &QueueId,
+        message: MessageId,
+    ) -> Result<(), RowsError> {
+        let row = keys::ordering_queue(endpoint, queue);
+        if Format::load(self.rows)?.supports(Capability::BlockingMessages)
+            && let Some(known) = read::<QueueRow>(self.rows, &row)?
+        {
+            self.put(row, &QueueRow { blocked_by: Some(message), ..known });
+        }
         Ok(())
     }
 
@@ -200,6 +222,24 @@ impl WebhookTx<'_> {
         self.put_delivery((endpoint, message), PreviousStatus::Status(delivery.status), &delivery.into_cancelled())?;
         position.map_or(Ok(()), |position| self.leave_queue(endpoint, position))
     }
+}
+
+/// Returns the exhausted messages that block an endpoint's queues, oldest first. It looks at [`QUEUES_SEARCHED_MAX`]
+/// queues, and leaves out a message that is being resent.
+pub(crate) fn blocking_messages(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<Vec<MessageId>, RowsError> {
+    let (prefix, mut blocking) = (keys::endpoint_rows_prefix(Kind::Queue, endpoint), Vec::new());
+    for (key, value) in rows.scan(Table::State, &prefix, None, QUEUES_SEARCHED_MAX)? {
+        if let Some(message) = decode::<QueueRow>(&key, &value)?.blocked_by
+            && read::<DeliveryRow>(rows, &keys::delivery(endpoint, message))?.is_some_and(|it| it.due.is_none())
+        {
+            blocking.push(message);
+        }
+        if blocking.len() == BLOCKING_MESSAGES_MAX {
+            break;
+        }
+    }
+    blocking.sort_unstable();
+    Ok(blocking)
 }
 
 impl DueTime {

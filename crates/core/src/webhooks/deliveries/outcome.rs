@@ -204,6 +204,9 @@ impl RecordOutcomes {
         if let Some(position) = leaves.filter(|_| delivery.queue_position.is_none()) {
             tx.leave_queue(endpoint, position)?;
         }
+        if let Some(position) = leaves.filter(|_| delivery.blocks()) {
+            tx.mark_queue_blocked(endpoint, &position.queue, outcome.message)?;
+        }
         if delivery.blocks() && !had_blocked {
             self.report_blocked_queue(tx, endpoint, cached, outcome)?;
         }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// An action that resends a message to an endpoint, even if the endpoint did not match the message when it was
-/// published.
+/// published. A test message is unknown to all endpoints but its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resend {
     pub app: AppRef,
@@ -40,6 +40,9 @@ impl Resend {
         let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         let mut state = tx.endpoint_state(endpoint.key)?;
         let before = tx.delivery(endpoint.key, message)?;
+        if before.is_none() && !row.may_reach_other_endpoints(tx.rows)? {
+            return Err(WebhookRefusal::NoMessage.into());
+        }
         if !tx.redeliver(endpoint.key, &endpoint.row.spec, &mut state, (message, &row), before, creation.wall_ms)? {
             return Err(WebhookRefusal::NoPayload.into());
         }

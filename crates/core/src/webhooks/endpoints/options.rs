@@ -102,6 +102,7 @@ pub struct MessageMetadata {
     pub id: MessageId,
     pub event_type: Name,
     pub wall_ms: u64,
+    pub is_test: bool,
 }
 
 impl MessageMetadata {

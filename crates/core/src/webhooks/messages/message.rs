@@ -10,6 +10,7 @@ use super::payload;
 use crate::{
     codec::keys,
     faults::{self, Fault},
+    format::{Capability, Format},
     id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId},
     names::{AppRef, EndpointRef, MessageRef, Name},
     rows::{ReadRows, RowsError, Table, corruption_error, read},
@@ -28,6 +29,9 @@ use crate::{
         transaction::{WebhookTx, find_app, find_app_id, find_message},
     },
 };
+
+/// The tag of an example that was sent to one endpoint. Publishers' tags can't have a colon.
+pub const TEST_TAG: &str = "onceward:test";
 
 /// A message to be published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +122,12 @@ pub struct MessageView {
     /// How the message was received, if it is an event in an inbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals: Option<DuplicateArrivals>,
+}
+
+impl MessageView {
+    pub fn is_test(&self) -> bool {
+        self.tags.iter().any(|tag| tag == TEST_TAG)
+    }
 }
 
 impl Publish {
@@ -331,6 +341,15 @@ pub(crate) enum EventIdMatch {
 }
 
 impl MessageRow {
+    pub(crate) fn is_test(&self) -> bool {
+        self.tags.iter().any(|tag| tag == TEST_TAG)
+    }
+
+    /// Returns whether an endpoint that has no delivery of this message may get one.
+    pub(crate) fn may_reach_other_endpoints(&self, rows: &(impl ReadRows + ?Sized)) -> Result<bool, RowsError> {
+        Ok(!self.is_test() || !Format::load(rows)?.supports(Capability::TestsOfOneEndpoint))
+    }
+
     /// Returns the message's ordering queue on an endpoint with this ordering, or `None` if it is not ordered.
     pub(crate) fn ordering_queue(&self, ordering: DeliveryOrder) -> Option<QueueId> {
         match &self.subscriber_index {

@@ -193,6 +193,11 @@ pub enum WebhookQuery {
         app: AppRef,
         endpoint: EndpointRef,
     },
+    /// The exhausted messages that block an endpoint's ordering queues.
+    BlockingMessages {
+        app: AppRef,
+        endpoint: EndpointRef,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -223,6 +228,7 @@ pub enum WebhookAnswer {
     NotFound(MissingObject),
     Inboxes(Vec<InboxView>),
     ClientSecret(Option<SealedSecret>),
+    BlockingMessages(Vec<MessageId>),
 }
 
 answers! {
@@ -250,6 +256,7 @@ answers! {
     CopyOperationalEndpoints { WebhookAnswer::OperationalEndpoints(copy) => copy }
     Vec<InboxView> { WebhookAnswer::Inboxes(inboxes) => inboxes }
     Option<SealedSecret> { WebhookAnswer::ClientSecret(secret) => secret }
+    Vec<MessageId> { WebhookAnswer::BlockingMessages(messages) => messages }
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }
 }
 

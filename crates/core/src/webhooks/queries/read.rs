@@ -26,6 +26,7 @@ use crate::{
         deliveries::{
             counts,
             dispatch::EndpointKey,
+            ordering,
             outcome::{AttemptStatus, AttemptView, DeliveryStatus},
             polling::{self, public_status},
         },
@@ -64,6 +65,7 @@ impl WebhookQuery {
             | WebhookQuery::Secret { app, .. }
             | WebhookQuery::Headers { app, .. }
             | WebhookQuery::ClientSecret { app, .. }
+            | WebhookQuery::BlockingMessages { app, .. }
             | WebhookQuery::Message { app, .. }
             | WebhookQuery::Messages { app, .. }
             | WebhookQuery::AttemptsOfMessage { app, .. }
@@ -101,6 +103,7 @@ impl WebhookQuery {
             | WebhookQuery::Poll { .. }
             | WebhookQuery::Jobs { .. }
             | WebhookQuery::EventTypes { .. }
+            | WebhookQuery::BlockingMessages { .. }
             | WebhookQuery::OperationalEndpoints => true,
             WebhookQuery::App { .. }
             | WebhookQuery::Endpoint { .. }
@@ -136,6 +139,7 @@ impl WebhookQuery {
             | WebhookQuery::Secret { app, .. }
             | WebhookQuery::Headers { app, .. }
             | WebhookQuery::ClientSecret { app, .. }
+            | WebhookQuery::BlockingMessages { app, .. }
             | WebhookQuery::Message { app, .. }
             | WebhookQuery::Messages { app, .. }
             | WebhookQuery::AttemptsOfMessage { app, .. }
@@ -227,6 +231,9 @@ fn run_query(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<Webh
         }
         WebhookQuery::UnknownEventTypes { names } => {
             WebhookAnswer::UnknownEventTypes(event_type::find_unknown_names(rows, names)?)
+        }
+        WebhookQuery::BlockingMessages { app, endpoint } => {
+            WebhookAnswer::BlockingMessages(ordering::blocking_messages(rows, endpoint_row(app, endpoint)?.key)?)
         }
         WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::list_for_gate(rows, gate)?),
         WebhookQuery::OperationalEndpoints => {

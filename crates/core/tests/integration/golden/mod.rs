@@ -7,6 +7,7 @@ mod ahead;
 mod backlogs;
 mod bans;
 mod billing;
+mod blocked_queues;
 mod edits;
 mod endpoint_options;
 mod formats;

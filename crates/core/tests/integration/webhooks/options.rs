@@ -22,7 +22,7 @@ fn shard_with_endpoint_options() -> Shard {
 
 fn body(options: EndpointOptions, event_type: &str, payload: &str) -> Result<String, String> {
     let id = MessageId::parse("msg_000000000000000000000000001").unwrap();
-    let event = MessageMetadata { id, event_type: name(event_type), wall_ms: 1_800_000_000_000 };
+    let event = MessageMetadata { id, event_type: name(event_type), wall_ms: 1_800_000_000_000, is_test: false };
     Ok(String::from_utf8(options.render_body(&event, &Bytes::from(payload.to_owned()))?.into()).unwrap())
 }
 

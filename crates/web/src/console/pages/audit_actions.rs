@@ -6,15 +6,16 @@ use onceward_http::FrontendState;
 use percent_encoding::percent_decode_str;
 
 /// The method, path and description of each audited action that is not in the API reference.
-const NON_API_ACTIONS: [(&str, &str, &str); 29] = [
+const NON_API_ACTIONS: [(&str, &str, &str); 30] = [
     ("POST", "/console/session", "Signs in to the console."),
     ("POST", "/console/sign-out", "Signs out of the console."),
     ("POST", "/console/policies/new", "Creates a policy."),
     ("POST", "/console/policy/{policy}", "Edits a policy."),
-    ("POST", "/console/policy/{policy}/fill", "Resets the usage of a key, and lifts its ban."),
+    ("POST", "/console/policy/{policy}/fill", "Resets the usage of a key."),
     ("POST", "/console/bans", "Bans a key under a rate."),
     ("POST", "/console/customer/plan", "Gives a customer a plan or a billing anchor."),
     ("POST", "/console/endpoint/resend", "Sends a message again."),
+    ("POST", "/console/endpoint/skip", "Skips a message."),
     ("POST", "/console/keys/done", "Completes an indeterminate idempotency key."),
     ("POST", "/console/keys/free", "Releases an indeterminate idempotency key."),
     ("POST", "/console/inbox/{gate}/{inbox}/{event}", "Resends or skips a received event."),

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use onceward_services::limits::ban_list::{BannedBody, BansBody};
 
-use super::{BANS, customer_path, key_actions, render_action_confirmation};
+use super::{BANS, customer_path, key_actions, link_if, render_action_confirmation};
 use crate::{
     console::ConsoleQuery,
     page::{
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Renders the page. `bannable` lists the policies under which the session may ban keys.
-pub fn content(found: &BansBody, bannable: &[&str], shown: &ConsoleQuery) -> Markup {
+pub fn content(found: &BansBody, bannable: &[&str], shown: &ConsoleQuery, sees_customers: bool) -> Markup {
     let ConsoleQuery { q, policy, after, .. } = shown;
     let (text, here) = (q.trim(), path(q, policy, after));
     let about = match policy.as_str() {
@@ -30,7 +30,7 @@ pub fn content(found: &BansBody, bannable: &[&str], shown: &ConsoleQuery) -> Mar
         (render_action_confirmation(&shown.done))
         div.card {
             @if found.data.is_empty() { (ui::empty_state(icon::CHECK, "No bans", "No such key is banned now.")) } @else {
-                (table(&found.data, &here))
+                (table(&found.data, &here, sees_customers))
             }
             div.pager {
                 @if !policy.is_empty() { a href=(path(text, "", "")) { "All limits" } }
@@ -56,18 +56,18 @@ impl CustomerBans {
     /// Renders the bans as a card. `here` is the URL of the page that shows it.
     pub fn card(&self, here: &str) -> Markup {
         let body = html! {
-            @if !self.bans.is_empty() { (table(&self.bans, here)) }
+            @if !self.bans.is_empty() { (table(&self.bans, here, true)) }
             @if let Some(why) = &self.incomplete { p.quiet.unused { "This list may be incomplete. " (to_sentence(why)) } }
         };
         html! { @if !self.is_empty() { (ui::card("Bans", "", body)) } }
     }
 }
 
-fn table(bans: &[BannedBody], here: &str) -> Markup {
+fn table(bans: &[BannedBody], here: &str, sees_customers: bool) -> Markup {
     html! {
         table {
             thead { tr { th { "Key" } th { "Limit" } th { "Begun by" } th { "Ends" } td {} } }
-            tbody { @for (at, ban) in bans.iter().enumerate() { (row(at, ban, here)) } }
+            tbody { @for (at, ban) in bans.iter().enumerate() { (row(at, ban, here, sees_customers)) } }
         }
     }
 }
@@ -76,10 +76,24 @@ pub fn path(text: &str, policy: &str, after: &str) -> String {
     format!("{}?{}", BANS.address, query_string(&[("q", text), ("policy", policy), ("after", after)]))
 }
 
-fn row(at: usize, BannedBody { policy, key, by, ends_at, .. }: &BannedBody, here: &str) -> Markup {
+pub fn render_badge(is_enforced: bool) -> Markup {
+    match is_enforced {
+        true => badge(Tone::Bad, "Banned"),
+        false => {
+            html! { (badge(Tone::Neutral, "Ban not enforced")) div.quiet { "The key is exempt, or the policy is a shadow" } }
+        }
+    }
+}
+
+fn row(
+    at: usize,
+    BannedBody { policy, key, by, ends_at, enforced, .. }: &BannedBody,
+    here: &str,
+    sees_customers: bool,
+) -> Markup {
     html! {
         tr {
-            td.name { a href=(customer_path(key)) { (key) } " " (badge(Tone::Bad, "Banned")) }
+            td.name { (link_if(sees_customers, &customer_path(key), key)) " " (render_badge(*enforced)) }
             td data-label="Limit" { a href=(path("", policy, "")) { (policy.trim_start_matches('=')) } }
             td data-label="Begun by" { @if *by == "person" { "A person" } @else { "The policy" } }
             td data-label="Ends" { (relative_instant(*ends_at)) }

@@ -39,14 +39,18 @@ pub fn content(now: &Markup) -> Markup {
 /// Returns a sentence for each problem that an operator should look at.
 pub fn describe_problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut problems: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
+    let (lost, summary) = describe_lost_majority(status).unwrap_or_default();
+    problems.splice(0..0, (!lost.is_empty()).then_some(summary));
     problems.extend(status.broken_links.iter().chain(&status.notices).cloned());
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
-        if let Some(Some(why)) = &node.not_ready {
+        if let Some(Some(why)) = node.not_ready.as_ref().filter(|_| lost.is_empty()) {
             problems.push(format!("Node {} is not ready: {why}.", node.id));
         }
         problems.extend(node.slow_disk.clone());
         if let Some(why) = &node.refusal {
             problems.push(format!("Node {} is refused: {why}.", node.id));
+        } else if !node.reachable && !lost.is_empty() {
+            // The notice of the lost majority names it.
         } else if !node.reachable || (status.cluster_id.is_some() && !reports.contains_key(&node.id)) {
             problems.push(format!("Node {} can't be reached.", node.id));
         }
@@ -62,7 +66,10 @@ pub fn describe_problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, Node
             problems.push(format!("Node {node} removes expired rows {} s late.", report.expiry_late_s));
         }
         for replica in &report.replicas {
-            if replica.leader.is_none() && is_stable_replica(status, replica.shard, *node) {
+            if replica.leader.is_none()
+                && !lost.contains(&replica.shard)
+                && is_stable_replica(status, replica.shard, *node)
+            {
                 problems.push(format!("Node {node} knows no leader of shard {}.", replica.shard));
             }
         }
@@ -76,6 +83,24 @@ pub fn describe_problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, Node
         }
     }
     problems
+}
+
+/// Returns the shards of which most voters can't be reached, and one sentence in place of all that follows from that.
+fn describe_lost_majority(status: &ClusterStatus) -> Option<(Vec<u16>, String)> {
+    let (layout, down) = (status.layout.as_ref()?, status.nodes.iter().filter(|node| !node.reachable));
+    let down = Vec::from_iter(down.map(|node| node.id));
+    let lost = Vec::from_iter(layout.shard_ids().filter_map(|shard| {
+        let voters = layout.voters(shard);
+        (2 * voters.iter().filter(|node| down.contains(node)).count() >= voters.len()).then_some(shard.0)
+    }));
+    let nodes = Vec::from_iter(down.iter().map(|node| format!("node {node}"))).join(", ");
+    let shards = match lost.len() == layout.shards.len() {
+        true => "No shard can store anything".to_owned(),
+        false => format!("{} of {} shards can't store anything", lost.len(), layout.shards.len()),
+    };
+    let text =
+        format!("The majority is lost, because this node can't reach {nodes}. {shards} until more nodes are back.");
+    Some((lost, text))
 }
 
 fn find_layout_node(status: &ClusterStatus, node: NodeId) -> Option<&LayoutNode> {

@@ -8,13 +8,15 @@ use super::customer_path;
 use crate::{
     console::ConsoleQuery,
     page::{
-        icon, query_string,
+        icon,
+        live::LivePart,
+        query_string,
         text::{NONE, format_number, relative_time},
         ui,
     },
     portal::{
         deliveries::{DeliveryRow, EndpointHealth},
-        form_key,
+        form_key::PageKey,
         pages::{endpoints, messages},
     },
 };
@@ -26,8 +28,10 @@ pub struct EndpointPage<'p> {
     pub attempts: ListPage<AttemptView>,
     pub health: EndpointHealth,
     pub shown: &'p ConsoleQuery,
-    pub sees_urls: bool,
-    /// The notice about the message that was just resent.
+    /// Whether the session may see whole URLs, and skip messages.
+    pub manages_webhooks: bool,
+    pub key: &'p PageKey,
+    /// The notice about the message that was just resent or skipped.
     pub notice: Markup,
 }
 
@@ -49,7 +53,7 @@ pub fn origin(url: &str) -> String {
 }
 
 impl EndpointPage<'_> {
-    pub fn content(&self) -> Markup {
+    pub fn content(&self, live: &LivePart) -> Markup {
         let search = ui::search_form(
             "/console/endpoint",
             "q",
@@ -57,14 +61,36 @@ impl EndpointPage<'_> {
             &self.shown.q,
             self.render_hidden_id_fields(),
         );
-        let about =
-            html! { (endpoints::render_status(self.endpoint, &self.health)) " " (self.endpoint.spec.description) };
         html! {
             (ui::back_link(&customer_path(&self.owner.account()), &self.owner.account()))
-            (ui::heading(&display_url(self.endpoint, self.sees_urls), about, search))
+            (ui::heading(&display_url(self.endpoint, self.manages_webhooks), &self.endpoint.spec.description, search))
+            div hx-vals=(self.key.htmx_values()) { (live.wrap(&self.render_live_fragment())) }
+        }
+    }
+
+    pub fn render_live_fragment(&self) -> Markup {
+        let buttons = |message: MessageId| {
+            html! {
+                (self.render_button("resend", message, html! { button.small #unblock-resend { "Recover message" } }))
+                @if self.manages_webhooks { (self.render_button("skip", message, html! { button.small #unblock-skip { "Skip message" } })) }
+            }
+        };
+        html! {
             (self.notice)
+            p.state { (endpoints::render_status(self.endpoint, &self.health)) }
+            (endpoints::render_blocked_notice(&self.health, buttons))
             (ui::card("Messages", "", self.messages()))
             div #attempts { (ui::card("Attempts", "", self.attempts())) }
+        }
+    }
+
+    fn render_button(&self, action: &str, message: MessageId, button: Markup) -> Markup {
+        html! {
+            form method="post" action={ "/console/endpoint/" (action) } {
+                (self.render_hidden_id_fields()) (ui::hidden_field("message", &message.to_string())) (self.key.field())
+                (ui::hidden_field("q", &self.shown.q)) (ui::hidden_field("before", &self.shown.before))
+                (button)
+            }
         }
     }
 
@@ -93,7 +119,7 @@ impl EndpointPage<'_> {
         html! {
             tr {
                 td.name.mono { (id) }
-                td data-label="Event type" { (message.event_type.as_str()) }
+                td data-label="Event type" { span { (message.event_type.as_str()) (messages::render_test_badge(message)) } }
                 td data-label="Status" { div { (messages::render_status(delivery)) } }
                 td data-label="Response" {
                     @if let Some(attempt) = &delivery.last_attempt { (ui::status_code_badge(attempt.response.status_code)) } @else { (NONE) }
@@ -101,10 +127,7 @@ impl EndpointPage<'_> {
                 td.quiet data-label="Created" { (relative_time(message.created_wall_ms)) }
                 td.end {
                     @if !self.endpoint.spec.polled {
-                        form method="post" action="/console/endpoint/resend" {
-                            (self.render_hidden_id_fields()) (ui::hidden_field("message", &id)) (form_key::new_field())
-                            button.small aria-label={ "Resend " (id) } { "Resend" }
-                        }
+                        (self.render_button("resend", message.id, html! { button.small id=(id) aria-label={ "Resend " (id) } { "Resend" } }))
                     }
                 }
             }

@@ -11,10 +11,11 @@ use onceward_gates::{
     explain::ExplanationBody,
     traffic::{self, CountsByRoute, RouteId},
 };
+use onceward_settings::Permission;
 
-use super::{inbox, policy_path, warning};
+use super::{inbox, link_if, policy_path, warning};
 use crate::{
-    console::nodes::GatesReport,
+    console::{nodes::GatesReport, session::ConsoleSession},
     page::{
         Form, icon,
         text::{NONE, format_number, to_sentence},
@@ -22,7 +23,13 @@ use crate::{
     },
 };
 
-pub fn content(gates: &[Gate], reports: &[GatesReport], form: &Form, result_markup: Option<&Markup>) -> Markup {
+pub fn content(
+    session: &ConsoleSession,
+    gates: &[Gate],
+    reports: &[GatesReport],
+    form: &Form,
+    result_markup: Option<&Markup>,
+) -> Markup {
     let last_hour = traffic::sum(reports.iter().map(|report| &report.last_hour));
     html! {
         (ui::heading("Gates", "A gate is a proxy that adds limits and idempotency keys to an API, and receives its webhooks.", ""))
@@ -34,7 +41,7 @@ pub fn content(gates: &[Gate], reports: &[GatesReport], form: &Form, result_mark
                 (render_explain_form(gates, form))
             }))
         }
-        @for gate in gates { (ui::card(gate.name.as_str(), "Answers in the last hour", render_routes(gate, &last_hour, reports))) }
+        @for gate in gates { (ui::card(gate.name.as_str(), "Answers in the last hour", render_routes(session, gate, &last_hour, reports))) }
     }
 }
 
@@ -62,12 +69,21 @@ fn render_explain_form(gates: &[Gate], form: &Form) -> Markup {
                 textarea #headers name="headers" rows="2" spellcheck="false" aria-describedby="headers-hint" { (form.first_value("headers")) }
                 p.hint #headers-hint { "One on each line, like Idempotency-Key: 17." }
             }
+            div.field {
+                label for="body" { "Body" }
+                textarea #body name="body" rows="2" spellcheck="false" { (form.first_value("body")) }
+            }
             button.primary { "Explain" }
         }
     }
 }
 
-fn render_routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, reports: &[GatesReport]) -> Markup {
+fn render_routes(
+    session: &ConsoleSession,
+    Gate { name, spec: gate, .. }: &Gate,
+    last_hour: &CountsByRoute,
+    reports: &[GatesReport],
+) -> Markup {
     let backlogs = || reports.iter().flat_map(|report| &report.backlogs).filter(|backlog| backlog.events > 0);
     let errors = |tone, count| html! { @if count > 0 { (badge(tone, format_number(count))) } @else { "0" } };
     html! {
@@ -93,13 +109,13 @@ fn render_routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute
                                 @let inbox = QualifiedInboxName::new(name, &spec.inbox);
                                 div {
                                     "Receives from " (inbox::provider_name(spec)) " into "
-                                    a href=(inbox::path(&inbox)) { (spec.inbox) }
+                                    (link_if(session.has_permission(Permission::Webhooks), &inbox::path(&inbox), spec.inbox.as_str()))
                                     @if let Some(backlog) = backlogs().find(|backlog| backlog.inbox == inbox) {
                                         " " (badge(Tone::Warning, format!("{} waiting", format_number(backlog.events))))
                                     }
                                 }
                             } @else if route.exempt { "Exempt" } @else if route.limits.is_empty() { (NONE) }
-                            @for limit in &route.limits { (render_route_limit(limit)) }
+                            @for limit in &route.limits { (render_route_limit(limit, session.has_permission(Permission::Limits))) }
                         }
                         td data-label="Idempotency key" {
                             @match &route.idempotency {
@@ -119,12 +135,12 @@ fn render_routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute
     }
 }
 
-fn render_route_limit(limit: &LimitSpec) -> Markup {
+fn render_route_limit(limit: &LimitSpec, sees_policies: bool) -> Markup {
     let statuses: Vec<String> = limit.options.counts.iter().map(u16::to_string).collect();
     let resets: Vec<String> = limit.options.resets.iter().map(u16::to_string).collect();
     html! {
         div {
-            a href=(policy_path(limit.policy.as_str(), &[])) { (limit.policy) }
+            (link_if(sees_policies, &policy_path(limit.policy.as_str(), &[]), limit.policy.as_str()))
             span.quiet {
                 " by " code { (limit.key.as_str()) }
                 @if let Some(plan) = &limit.options.plan { ", plan " code { (plan.as_str()) } }
@@ -151,7 +167,7 @@ fn non_empty_or<'t>(text: &'t str, other: &'t str) -> &'t str {
     if text.is_empty() { other } else { text }
 }
 
-pub fn render_explanation(said: &ExplanationBody) -> Markup {
+pub fn render_explanation(said: &ExplanationBody, sees_policies: bool) -> Markup {
     html! {
         div.result role="status" {
             p {
@@ -163,7 +179,7 @@ pub fn render_explanation(said: &ExplanationBody) -> Markup {
             @for limit in &said.limits {
                 p {
                     "Counts against "
-                    a href=(policy_path(&limit.policy, &[("key", &limit.key)])) { (limit.policy) " for " (limit.key) }
+                    (link_if(sees_policies, &policy_path(&limit.policy, &[("key", &limit.key)]), format!("{} for {}", limit.policy, limit.key)))
                     @if limit.guessed { ", by a guess at how the API may read it" }
                     @if !limit.missing.is_empty() {
                         ". The client's address stands in for " code { (limit.missing.join(", ")) } ", which the request lacks."

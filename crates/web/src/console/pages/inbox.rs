@@ -37,6 +37,7 @@ pub struct InboxPage<'p> {
     pub stored: Option<&'p InboxView>,
     pub refusals: &'p RejectionsByCause,
     pub events: &'p ListPage<DeliveryRow>,
+    pub sees_gates: bool,
 }
 
 impl InboxPage<'_> {
@@ -57,7 +58,7 @@ impl InboxPage<'_> {
         let filter =
             html! { a href=(format!("?{}", query_string(&[("q", &shown.q), ("status", other)]))) { (filter) } };
         html! {
-            (ui::back_link(GATES.address, GATES.name))
+            @if self.sees_gates { (ui::back_link(GATES.address, GATES.name)) }
             (ui::heading(self.inbox.as_str(), about, search))
             @if self.route.is_none() { (warning("no route has this inbox any more, so its waiting events fail")) }
             div.stats {

@@ -4,17 +4,19 @@
 use axum::response::Redirect;
 use maud::{Markup, html};
 
-use super::customer_path;
+use super::{BANS, customer_path};
+use crate::console::session::ConsoleSession;
 use crate::page::{
     Form, sign_in,
     ui::{self, Dialog},
 };
 
-/// Redirects to the page that showed the form, or else to the key's customer page. That page shows the confirmation for
-/// `done`.
-pub fn redirect_back(form: &Form, key: &str, done: &str) -> Redirect {
+/// Redirects to the page that showed the form, or else to the key's customer page if the session may open that. The page
+/// shows the confirmation for `done`.
+pub fn redirect_back(session: &ConsoleSession, form: &Form, key: &str, done: &str) -> Redirect {
     let back = form.first_value("back");
-    let back = if sign_in::is_page_below("/console", back) { back.to_owned() } else { customer_path(key) };
+    let other = if session.sees_customers() { customer_path(key) } else { BANS.address.to_owned() };
+    let back = if sign_in::is_page_below("/console", back) { back.to_owned() } else { other };
     Redirect::to(&format!("{back}{}done={done}", if back.contains('?') { '&' } else { '?' }))
 }
 
@@ -55,7 +57,7 @@ pub fn render_lift_ban_dialog(id: &str, (policy, key): (&str, &str), back: &str)
         (ui::lossless_hidden_field("key", key))
         (ui::hidden_field("back", back))
         (ui::hidden_field("ban", "lift"))
-        p { code { (key) } " can make requests at once, and gets its whole limit again." }
+        p { "The ban of " code { (key) } " ends at once, and its usage is reset." }
     })
 }
 

@@ -127,6 +127,11 @@ pub fn customer_path(key: &str) -> String {
     format!("/console/customer?{}", page::query_string(&[("key", key)]))
 }
 
+/// Renders a link, or only its text if the session may not open the page.
+fn link_if(may_open: bool, address: &str, text: impl Render) -> Markup {
+    html! { @if may_open { a href=(address) { (text) } } @else { (text) } }
+}
+
 fn warning(text: &str) -> Markup {
     ui::notice(Tone::Warning, html! { strong { "Warning:" } " " (text) })
 }
@@ -135,13 +140,13 @@ fn warning(text: &str) -> Markup {
 fn render_action_confirmation(what: &str) -> Markup {
     if what == "banned-unused" {
         return warning(
-            "The key is banned, but it had no usage under this limit. Requests may have another key: middleware can add \
+            "The key is banned, but this limit had no request for it in the last hour. Requests may have another key: middleware can add \
              a prefix, and a gate can hash it. Refusals shows keys as they are counted.",
         );
     }
     ui::success_notice(match what {
         "filled" => "The usage is reset.",
-        "lifted" => "The ban is lifted, and the key has its whole limit again.",
+        "lifted" => "The ban is lifted, and the usage is reset.",
         "not-banned" => "The key isn't banned now.",
         "banned" => "The key is banned.",
         "assigned" => "The assignment is saved.",

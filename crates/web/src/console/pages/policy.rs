@@ -1,7 +1,7 @@
 //! The page of one policy: its last hour, its limits, a form to change it, and the usage of a key.
 
 use maud::{Markup, html};
-use onceward_core::limits::Policy;
+use onceward_core::limits::{Policy, PolicySpec};
 use onceward_duration::format_exact_duration;
 use onceward_http::problem::Problem;
 use onceward_services::limits::assignments::PageBody;
@@ -50,6 +50,7 @@ pub struct PolicyPage<'p> {
     pub may_change: bool,
     pub may_reset: bool,
     pub may_ban: bool,
+    pub sees_bans: bool,
 }
 
 impl PolicyPage<'_> {
@@ -58,7 +59,7 @@ impl PolicyPage<'_> {
         let about = html! {
             (algorithm_display_name(spec.kind.name()))
             @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
-            @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (format_exact_duration(spec.ban_ms)) }
+            @if spec.ban_ms > 0 { ", " (super::link_if(self.sees_bans, &bans::path("", name, ""), "bans")) " for " (format_exact_duration(spec.ban_ms)) }
         };
         let key = format_key_lines([self.shown.key.as_str()].into_iter());
         html! {
@@ -223,21 +224,26 @@ impl PolicyPage<'_> {
 }
 
 /// Renders the preview that compares how the current and the edited policy would have handled the last hour's requests.
-pub fn render_edit_preview(present: PolicyEstimate, wanted: PolicyEstimate) -> Markup {
-    let PolicyEstimate { keys, keys_in_all, checks, .. } = wanted;
+pub fn render_edit_preview(present: (&PolicySpec, PolicyEstimate), wanted: (&PolicySpec, PolicyEstimate)) -> Markup {
+    let (spec, PolicyEstimate { keys, keys_in_all, checks, refused }) = wanted;
+    let [before, after] =
+        [present, wanted].map(|(spec, it)| format_percent(if spec.is_shadow { 0 } else { it.refused }, checks));
     html! {
         div.result role="status" {
             @if checks == 0 {
                 p { "There were no checks in the last hour to preview it on." }
             } @else {
                 p {
-                    "With these changes, " strong { (format_percent(wanted.refused, checks)) } " of the checks would have been denied, not "
-                    (format_percent(present.refused, checks)) ". Nothing is saved yet."
+                    "With these changes, " strong { (after) } " of the checks would have been denied, "
+                    @if after == before { "as without them. " } @else { "not " (before) ". " }
+                    @if spec.is_shadow { "As a shadow, the policy only counts the " (format_percent(refused, checks)) " that it would deny. " }
+                    "Nothing is saved yet."
                 }
                 p.quiet {
                     "This is an estimate from the last hour of " (pluralize(keys, "key"))
                     @if keys_in_all > keys { ", of about " (format_number(keys_in_all)) }
                     ". It assumes that clients ask in the same way."
+                    @if spec.ban_ms > 0 { " Bans would deny more." }
                 }
             }
         }

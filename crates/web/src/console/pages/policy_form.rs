@@ -27,6 +27,8 @@ const WHEN_UNAVAILABLE: [(&str, &str); 4] = [
     ("deny", "Deny all requests"),
 ];
 
+/// What the field of a burst shows while the burst equals the rate's amount.
+const DEFAULT_BURST: &str = "Same as the rate";
 /// The number of empty rows for new plans.
 const NEW_PLANS: usize = 2;
 /// The most risks or concurrent changes that are listed.
@@ -111,7 +113,11 @@ pub fn render_fields(form: &Form, is_new: bool) -> Markup {
         (render_select(form, "default", &[("", "Get the default limit"), ("deny", "Are denied")]))
         div.fields.default-limit {
             div.not-for-slots { (field("rate", "Like 100/s, 5000/15min or 100000/month.")) }
-            div.for-bucket { (field("burst", "Default: the rate's amount.")) }
+            div.for-bucket.field {
+                label for="burst" { (label("burst")) }
+                input #burst name="burst" value=(form.first_value("burst")) placeholder=(DEFAULT_BURST) aria-describedby="burst-hint" inputmode="numeric" autocomplete="off";
+                p.hint #burst-hint { "If it equals the rate's amount, it follows that." }
+            }
             div.for-calendar { (field("overage", "Units beyond the quota, or unlimited.")) }
             div.for-slots { (field("limit", "The slots that each key has.")) }
         }
@@ -157,7 +163,7 @@ fn plan_rows(form: &Form) -> Markup {
                 div.row {
                     input name="plan_name" value=(name) placeholder="Name" aria-label=(label("Name")) spellcheck="false";
                     input name="plan_limit" value=(limit) placeholder="Limit" aria-label=(label("Limit")) spellcheck="false";
-                    input.for-bucket name="plan_burst" value=(burst) placeholder="Burst" aria-label=(label("Burst")) inputmode="numeric";
+                    input.for-bucket name="plan_burst" value=(burst) placeholder=(if name.is_empty() { "Burst" } else { DEFAULT_BURST }) aria-label=(label("Burst")) inputmode="numeric";
                     input.for-calendar name="plan_overage" value=(overage) placeholder="Overage" aria-label=(label("Overage")) spellcheck="false";
                 }
             }

@@ -7,7 +7,7 @@ use onceward_http::problem::Problem;
 use onceward_services::limits::refusal_list::{RefusalsBody, RefusedBody};
 use onceward_traffic::RefusalSearch;
 
-use super::{REFUSALS, customer_path, key_actions, policy_path, render_action_confirmation, warning};
+use super::{REFUSALS, bans, customer_path, key_actions, policy_path, render_action_confirmation, warning};
 use crate::page::{
     icon, query_string,
     text::{format_number, relative_instant, to_sentence},
@@ -27,10 +27,10 @@ pub struct RefusedKeyState {
     pub ban: BanState,
 }
 
-/// Whether a key is currently banned. It is looked up only for keys that a rate or a ban has refused.
+/// Whether a key is currently banned. It is looked up only for keys that a rate, a plan or a ban has refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum BanState {
-    Running { left_ms: u64 },
+    Running { left_ms: u64, is_enforced: bool },
     Over,
     Unknown,
 }
@@ -128,8 +128,8 @@ fn row(at: usize, refused: &RefusedBody, state: &RefusedKeyState, here: &str) ->
 
 fn render_reason(refused: &RefusedBody, ban: BanState) -> Markup {
     match (refused.reason, ban) {
-        (_, BanState::Running { left_ms }) => {
-            html! { (badge(Tone::Bad, "Banned")) div.quiet { "For another " (format_duration(left_ms)) } }
+        (_, BanState::Running { left_ms, is_enforced }) => {
+            html! { (bans::render_badge(is_enforced)) div.quiet { "For another " (format_duration(left_ms)) } }
         }
         ("banned", BanState::Over) => badge(Tone::Neutral, "Ban has ended"),
         ("banned", BanState::Unknown) => badge(Tone::Warning, "Was banned"),

@@ -1,12 +1,12 @@
 //! The page *Deliveries*: the attempts of the last minutes, and the endpoints that fail.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::{AppId, QualifiedInboxName};
+use onceward_core::webhooks::{AppId, EndpointId, QualifiedInboxName};
 
 use super::{
     auto_refreshing,
     chart::{Chart, Series},
-    customer_path, inbox, open_portal_button, pause_button,
+    customer_path, endpoint, inbox, open_portal_button, pause_button,
 };
 use crate::{
     console::{
@@ -87,7 +87,9 @@ pub fn render_throttled_endpoints(rows: &[ThrottledEndpointRow], more: usize) ->
             tbody {
                 @for ThrottledEndpointRow { slowed, address, account } in rows {
                     tr {
-                        td.name { (address) }
+                        td.name {
+                            @if account.is_some() { (render_endpoint_link(slowed.endpoint.app, slowed.endpoint.endpoint, address)) } @else { (address) }
+                        }
                         td data-label="Customer" {
                             @if let Some(account) = account { a href=(customer_path(account)) { (account) } } @else { "Operational endpoint" }
                         }
@@ -101,13 +103,21 @@ pub fn render_throttled_endpoints(rows: &[ThrottledEndpointRow], more: usize) ->
     html! { @if !rows.is_empty() { (ui::card("Slowed endpoints", "Their receivers have answered 429 in the last minute.", table)) } }
 }
 
+fn render_endpoint_link(app: AppId, id: EndpointId, address: &str) -> Markup {
+    html! { a href=(endpoint::path(&app.to_string(), &id.to_string(), &[])) { (address) } }
+}
+
 fn render_failing_endpoint_row(
-    FailingEndpointRow { reported, address, account, is_disabled }: &FailingEndpointRow,
+    FailingEndpointRow { reported, address, account, is_disabled, is_blocked }: &FailingEndpointRow,
 ) -> Markup {
     let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, QualifiedInboxName::from_url(&reported.url));
     html! {
         tr {
-            td.name { (address) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }
+            td.name {
+                @if is_operational || inbox.is_some() { (address) } @else { (render_endpoint_link(reported.app, reported.endpoint, address)) }
+                @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) }
+                @if *is_blocked { " " (ui::badge(Tone::Bad, "Blocked")) }
+            }
             td data-label="Customer" {
                 @if is_operational { "Operational endpoint" }
                 @else if let Some(inbox) = &inbox { a href=(inbox::path(inbox)) { "Inbox of a gate" } }

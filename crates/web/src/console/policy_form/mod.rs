@@ -11,7 +11,10 @@ use onceward_http::problem::Problem;
 use onceward_services::policies::NO_RATE;
 use serde_json::{Map, Value};
 
-use crate::{console::bans::parse_ban_duration, page::Form};
+use crate::{
+    console::bans::parse_ban_duration,
+    page::{Form, text::without_digit_groups},
+};
 
 /// The fields that have the same name and value in the form as in the API, except that a duration has a unit.
 pub const PLAIN_FIELDS: [&str; 11] = [
@@ -39,7 +42,7 @@ fn json_to_field_text(value: &Value) -> String {
 
 /// Parses a number. Anything else stays a string, so that the API's validation reports the field.
 fn parse_number_or_string(text: &str) -> Value {
-    text.parse::<u64>().map_or_else(|_| text.into(), Value::from)
+    without_digit_groups(text).parse::<u64>().map_or_else(|_| text.into(), Value::from)
 }
 
 /// Returns the text of the burst field. It is empty for the default burst, so that the burst follows an edit of the
@@ -96,6 +99,7 @@ pub fn plan_cells(form: &Form) -> impl Iterator<Item = [&str; 4]> {
 
 /// Builds a limit's JSON, with only the members that this algorithm supports.
 fn limit_json(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<String, Value> {
+    let rate = without_digit_groups(rate);
     let members = match algorithm {
         "concurrency" => vec![("limit", parse_number_or_string(slots))],
         "token_bucket" => vec![("rate", rate.into()), ("burst", parse_number_or_string(burst))],

@@ -6,7 +6,7 @@ use onceward_services::webhooks::{endpoint::warnings, headers::HeadersOut};
 
 use super::{
     endpoint_path,
-    endpoints::{display_url, render_event_types, render_status},
+    endpoints::{display_url, render_blocked_notice, render_event_types, render_status},
 };
 use crate::{
     page::{
@@ -17,7 +17,7 @@ use crate::{
     portal::{
         PortalQuery,
         deliveries::{EndpointHealth, EndpointStats, has_failed},
-        form_key,
+        form_key::{self, PageKey},
         notices::Pressed,
     },
     slowed_endpoints,
@@ -38,6 +38,7 @@ pub struct EndpointPage<'p> {
     pub examples: Vec<&'p str>,
     pub shown: &'p PortalQuery,
     pub pressed: &'p Pressed,
+    pub key: &'p PageKey,
     pub messages: Markup,
 }
 
@@ -54,7 +55,7 @@ impl EndpointPage<'_> {
             (ui::back_link("/portal", "Endpoints"))
             (ui::heading(display_url(self.endpoint), &self.endpoint.spec.description, self.render_action_buttons()))
             @for text in self.warnings() { (ui::notice(Tone::Warning, to_sentence(&text))) }
-            div hx-get={ (self.path("/state")) (self.pressed.query()) } hx-trigger="every 2s" { (self.state) }
+            div hx-get={ (self.path("/state")) (self.pressed.query()) } hx-vals=(self.key.htmx_values()) hx-trigger="every 2s" { (self.state) }
             div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
             div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
             (ui::card("Messages", html! { (self.render_send_example_dialog()) (self.render_recover_dialog()) }, html! {
@@ -169,6 +170,9 @@ impl EndpointPage<'_> {
         };
         let body = html! {
             p.quiet { "Verify each message with this secret and a library for Standard Webhooks." }
+            @if self.secret.starts_with("whpk_") {
+                p.quiet { "The library also needs the endpoint ID " code { (self.endpoint.id.to_string()) } "." }
+            }
             details.secret {
                 summary { "Reveal secret" }
                 div.row {
@@ -218,11 +222,21 @@ impl EndpointPage<'_> {
     }
 }
 
-/// Renders an endpoint's status, with notices if it is throttled or failing. `notice` is about the last button.
-pub fn render_status_line(endpoint: &EndpointView, health: &EndpointHealth, notice: Markup) -> Markup {
+/// Renders an endpoint's status, with notices if it is blocked, throttled or failing. `notice` is about the last button.
+pub fn render_status_line(endpoint: &EndpointView, health: &EndpointHealth, notice: Markup, key: &PageKey) -> Markup {
+    let buttons = |message| {
+        html! {
+            @for (action, label) in [("resend", "Recover message"), ("skip", "Skip message")] {
+                form method="post" action=(endpoint_path(endpoint.id, &format!("/message/{message}/{action}"))) {
+                    (key.field()) (ui::hidden_field("back", "endpoint")) button.small id={ "unblock-" (action) } { (label) }
+                }
+            }
+        }
+    };
     html! {
         (notice)
         p.state { (render_status(endpoint, health)) span.quiet { "Subscribed to" } " " (render_event_types(endpoint, usize::MAX)) }
+        (render_blocked_notice(health, buttons))
         @if let Some(slowed) = health.slowed.as_ref().filter(|_| !endpoint.spec.disabled) {
             (ui::notice(Tone::Warning, html! {
                 "The receiver has answered 429 in the last minute. Between their scheduled retries, refused messages "

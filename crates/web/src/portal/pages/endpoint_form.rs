@@ -134,6 +134,7 @@ pub fn content(
                 }
                 p.hint #types-hint { "Choose none to get all events, also those that are added later." }
             }
+            (field("otherEventTypes", "Further types or groups", "Optional. Like user.* or order.paid, with commas between them.", form.first_value("otherEventTypes"), None))
             @if !form.is_polled_endpoint() {
                 div.field {
                     label for="ordering" { "Ordering" }

@@ -1,7 +1,7 @@
 //! The page *Endpoints*. The console shows the same table on a customer's page.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::{AttemptView, EndpointId, EndpointView, ListPage};
+use onceward_core::webhooks::{AttemptView, EndpointId, EndpointView, ListPage, MessageId};
 
 use super::endpoint_path;
 use crate::page::{
@@ -65,10 +65,25 @@ pub fn display_url(endpoint: &EndpointView) -> &str {
 pub fn render_status(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
     match (endpoint.spec.disabled, health.last_attempt.as_ref().is_some_and(has_failed)) {
         (true, _) => ui::badge(Tone::Neutral, "Disabled"),
+        _ if !health.blocking.is_empty() => ui::badge(Tone::Bad, "Blocked"),
         _ if health.slowed.is_some() => ui::badge(Tone::Warning, "Slowed"),
         (false, true) => ui::badge(Tone::Bad, "Failing"),
         (false, false) => ui::badge(Tone::Good, "Enabled"),
     }
+}
+
+/// Renders the notice that exhausted messages block an endpoint. `buttons` renders the forms for the oldest one.
+pub fn render_blocked_notice(health: &EndpointHealth, buttons: impl FnOnce(MessageId) -> Markup) -> Markup {
+    let [oldest, others @ ..] = &health.blocking[..] else { return html! {} };
+    let text = html! {
+        p {
+            "This endpoint is blocked: the message " span.mono { (oldest.to_string()) } " has failed for good, and later "
+            "ones of its order wait for it."
+            @if !others.is_empty() { " Further messages block other ordering keys." }
+        }
+        div.actions { (buttons(*oldest)) }
+    };
+    ui::notice(Tone::Bad, text)
 }
 
 /// Renders at most `max` of the event types that an endpoint is subscribed to.

@@ -47,6 +47,10 @@ pub fn render_status(delivery: &DeliveryRow) -> Markup {
     }
 }
 
+pub fn render_test_badge(message: &MessageView) -> Markup {
+    html! { @if message.is_test() { " " (badge(Tone::Neutral, "Test")) } }
+}
+
 /// Renders the messages of an endpoint, newest first.
 pub fn render_list(endpoint: EndpointId, found: &ListPage<DeliveryRow>, shown: &PortalQuery) -> Markup {
     html! {
@@ -77,7 +81,7 @@ fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
     html! {
         tr {
             td.name.mono { a id=(id) href=(endpoint_path(endpoint, &format!("/message/{id}"))) { (id) } }
-            td data-label="Event type" { (message.event_type.as_str()) }
+            td data-label="Event type" { span { (message.event_type.as_str()) (render_test_badge(message)) } }
             td data-label="Status" { div { (render_status(delivery)) } }
             td data-label="Response" {
                 @if let Some(attempt) = &delivery.last_attempt { (ui::status_code_badge(attempt.response.status_code)) } @else { (NONE) }
@@ -98,11 +102,13 @@ pub fn render_message_page(
         @if endpoint.spec.ordering != DeliveryOrder::BestEffort && delivery.is_some_and(DeliveryRow::is_skippable) {
             form method="post" action=(path("skip")) { (form_key::new_field()) button { "Skip" } }
         }
-        form method="post" action=(path("resend")) { (form_key::new_field()) button.primary { "Resend" } }
+        @if delivery.is_some() || !message.is_test() {
+            form method="post" action=(path("resend")) { (form_key::new_field()) button.primary { "Resend" } }
+        }
     };
     html! {
         (ui::back_link(&endpoint_path(endpoint.id, ""), "Endpoint"))
-        (ui::heading(message.event_type.as_str(), "", actions))
+        (ui::heading(message.event_type.as_str(), render_test_badge(message), actions))
         (state)
         (payload_card(message))
     }
