@@ -427,3 +427,133 @@ tests:
           unless count(max_over_time(ALERTS{alertname="OncewardWebhooksLate",alertstate="firing",onceward_cluster="silent"}[2h]))
         eval_time: 55m
         exp_samples: *only_fires
+
+  # In the silent cluster, a few receivers are dead at night, and later many among many more.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_webhook_receivers{onceward_cluster="fires",instance="1",outcome="failed"}', values: 0x5 20x54 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="fires",instance="1",outcome="reached"}', values: 20x5 1x54 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="fires",instance="2",outcome="failed"}', values: 0x60 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="fires",instance="2",outcome="reached"}', values: 40x60 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="silent",instance="1",outcome="failed"}', values: 4x30 30x29 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="silent",instance="1",outcome="reached"}', values: 0x30 200x29 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="silent",instance="2",outcome="failed"}', values: 0x60 }
+      - { series: 'onceward_webhook_receivers{onceward_cluster="silent",instance="2",outcome="reached"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardWebhooksFail",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardWebhooksFail",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, somebody tries a few calls by hand, and some checks of a busy app are invalid.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_http_rejected_requests_total{onceward_cluster="fires",method="POST",path="/v1/limits/check"}', values: 0x5 0+100x54 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="fires",method="POST",path="/v1/limits/check"}', values: 0+100x60 }
+      - { series: 'onceward_http_rejected_requests_total{onceward_cluster="silent",method="POST",path="/v1/limits/check"}', values: 0+10x60 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="silent",method="POST",path="/v1/limits/check"}', values: 0+100x60 }
+      - { series: 'onceward_http_rejected_requests_total{onceward_cluster="silent",method="POST",path="/v1/messages"}', values: 0+1x60 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="silent",method="POST",path="/v1/messages"}', values: 0+1x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardCallsRejected",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardCallsRejected",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, the nodes restart one after another.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_checks_degraded_total{onceward_cluster="fires",degraded="allow"}', values: 0x5 0+100x54 }
+      - { series: 'onceward_checks_total{onceward_cluster="fires",outcome="allowed"}', values: 0+100x60 }
+      - { series: 'onceward_checks_degraded_total{onceward_cluster="silent",degraded="allow"}', values: 0x10 50x3 100x3 150x42 }
+      - { series: 'onceward_checks_total{onceward_cluster="silent",outcome="allowed"}', values: 0+100x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardChecksDegraded",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardChecksDegraded",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, a limit stops a flood of logins.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_policy_checks_total{onceward_cluster="fires",policy="login",outcome="denied"}', values: 0x5 0+100x54 }
+      - { series: 'onceward_policy_checks_total{onceward_cluster="fires",policy="login",outcome="allowed"}', values: 0+100x5 500x54 }
+      - { series: 'onceward_policy_checks_total{onceward_cluster="silent",policy="login",outcome="denied"}', values: 0+9000x60 }
+      - { series: 'onceward_policy_checks_total{onceward_cluster="silent",policy="login",outcome="allowed"}', values: 0+5x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardPolicyRefusesAll",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardPolicyRefusesAll",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, long jobs complete their keys now and then.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_idempotency_begins_total{onceward_cluster="fires",outcome="started"}', values: 0+10x60 }
+      - { series: 'onceward_idempotency_completions_total{onceward_cluster="fires",outcome="completed"}', values: 0+10x5 50x54 }
+      - { series: 'onceward_idempotency_begins_total{onceward_cluster="silent",outcome="started"}', values: 0+10x60 }
+      - { series: 'onceward_idempotency_completions_total{onceward_cluster="silent",outcome="completed"}', values: 0x15 90x10 200x10 300x10 400x12 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardKeysNotCompleted",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardKeysNotCompleted",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, the upstream restarts.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="fires",outcome="unavailable"}', values: 0x5 0+100x54 }
+      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="fires",outcome="passed"}', values: 0+100x5 500x54 }
+      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="silent",outcome="unavailable"}', values: 0x10 100x49 }
+      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="silent",outcome="passed"}', values: 0+100x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardGateRequestsFail",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardGateRequestsFail",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, a node restarts.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_envoy_request_duration_seconds_count{onceward_cluster="fires",outcome="error"}', values: 0x5 0+100x54 }
+      - { series: 'onceward_envoy_request_duration_seconds_count{onceward_cluster="fires",outcome="ok"}', values: 0+100x5 500x54 }
+      - { series: 'onceward_envoy_request_duration_seconds_count{onceward_cluster="silent",outcome="error"}', values: 0x10 100x49 }
+      - { series: 'onceward_envoy_request_duration_seconds_count{onceward_cluster="silent",outcome="ok"}', values: 0+100x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardEnvoyCallsFail",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardEnvoyCallsFail",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, a tenth of the responses lack it.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_gate_costs_total{onceward_cluster="fires",outcome="missing"}', values: 0x5 0+100x54 }
+      - { series: 'onceward_gate_costs_total{onceward_cluster="fires",outcome="reported"}', values: 0+100x5 500x54 }
+      - { series: 'onceward_gate_costs_total{onceward_cluster="silent",outcome="missing"}', values: 0+10x60 }
+      - { series: 'onceward_gate_costs_total{onceward_cluster="silent",outcome="reported"}', values: 0+90x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardUsageMissing",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardUsageMissing",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, a month ends for a few million keys.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_quota_closing_late_seconds{onceward_cluster="fires",instance="1"}', values: 3000+60x60 }
+      - { series: 'onceward_quota_closing_late_seconds{onceward_cluster="silent",instance="1"}', values: 0+60x20 0x39 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardPeriodsLate",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardPeriodsLate",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires

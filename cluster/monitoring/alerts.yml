@@ -228,3 +228,87 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "One in a hundred messages waits {{ $value | humanizeDuration }} or longer for its first attempt."
+
+      # Counting receivers keeps one that is dead from raising it, and the 0.5 makes it need five. One node's share counts too.
+      - alert: OncewardWebhooksFail
+        expr: >-
+          max by (onceward_cluster) (sum by (onceward_cluster) (onceward_webhook_receivers{outcome="failed"})
+          / (sum by (onceward_cluster) (onceward_webhook_receivers) + 0.5) or sum by (onceward_cluster, instance) (onceward_webhook_receivers{outcome="failed"})
+          / (sum by (onceward_cluster, instance) (onceward_webhook_receivers) + 0.5)) > 0.9
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "New messages fail at nearly all receivers, from one node or from all. Look at the firewall, DNS and the proxy. The console's page Deliveries has the errors."
+
+      # The clients fail open or retry, so nothing else may show this. The 3 makes it need about 30 calls.
+      - alert: OncewardCallsRejected
+        expr: >-
+          sum by (onceward_cluster, path) (increase(onceward_http_rejected_requests_total{method="POST",path=~"/v1/(limits|idempotency)/(check|begin|complete|batch)|/v1/messages|/api/v1/app/.app_id./msg"}[10m]))
+          / (sum by (onceward_cluster, path) (increase(onceward_http_requests_total{method="POST"}[10m])) + 3) > 0.9
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Nearly all calls to {{ $labels.path }} are rejected. An API token may have expired, or a policy may be deleted."
+
+      # Such checks get 200 or 429 as usual.
+      - alert: OncewardChecksDegraded
+        expr: >-
+          sum by (onceward_cluster) (rate(onceward_checks_degraded_total[3m]) or 0 * up)
+          / sum by (onceward_cluster) (rate(onceward_checks_total[3m])) > 0.1
+        for: 8m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the checks are decided by on_unavailable, because their shards don't respond in time."
+
+      # A limit that stops a flood still allows some requests.
+      - alert: OncewardPolicyRefusesAll
+        expr: >-
+          sum by (onceward_cluster, policy) (increase(onceward_policy_checks_total{outcome="denied"}[10m]))
+          * (sum by (onceward_cluster, policy) (increase(onceward_policy_checks_total{outcome="allowed"}[10m])) == bool 0) > 100
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The policy {{ $labels.policy }} denies every check. Unless its only callers are over their limits, look at its last edit."
+
+      - alert: OncewardKeysNotCompleted
+        expr: >-
+          sum by (onceward_cluster) (increase(onceward_idempotency_begins_total{outcome="started"}[15m]))
+          * (sum by (onceward_cluster) (increase(onceward_idempotency_completions_total{outcome="completed"}[15m]) or 0 * up) == bool 0) > 30
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "Apps begin idempotency keys and complete none, so retries get no stored response. Look at the apps' logs."
+
+      - alert: OncewardGateRequestsFail
+        expr: >-
+          sum by (onceward_cluster) (rate(onceward_gate_request_duration_seconds_count{outcome=~"unavailable|outcome_unknown"}[3m]) or 0 * up)
+          / sum by (onceward_cluster) (rate(onceward_gate_request_duration_seconds_count[3m])) > 0.05
+        for: 8m
+        labels: { severity: critical }
+        annotations:
+          summary: "Gates fail {{ $value | humanizePercentage }} of their requests themselves, as when an upstream can't be reached. The console's page Gates shows the routes."
+
+      - alert: OncewardEnvoyCallsFail
+        expr: >-
+          (sum by (onceward_cluster) (rate(onceward_envoy_request_duration_seconds_count{outcome=~"error|overloaded"}[3m]))
+          / sum by (onceward_cluster) (rate(onceward_envoy_request_duration_seconds_count[3m])) or vector(0)) > 0.05
+        for: 8m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of Envoy's calls fail, so their requests may have no limits."
+
+      - alert: OncewardUsageMissing
+        expr: >-
+          (sum by (onceward_cluster) (increase(onceward_gate_costs_total{outcome=~"missing|invalid"}[10m]))
+          / (sum by (onceward_cluster) (increase(onceward_gate_costs_total[10m])) + 3) or vector(0)) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nearly no upstream's response reports its usage, so customers are charged by estimates. Does the limit's settle name the right API?"
+
+      - alert: OncewardPeriodsLate
+        expr: max by (onceward_cluster) (onceward_quota_closing_late_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Periods of quotas are closed {{ $value | humanizeDuration }} late, so their invoices wait."

@@ -27,7 +27,7 @@ def queries():
         for target in panel.get("targets", []):
             yield panel["title"], target["expr"].replace("$__rate_interval", "1m").replace("$cluster", "local")
     text = re.sub(r">-\n\s+", "", (FILES / "alerts.yml").read_text())
-    text = re.sub(r"\n\s+(/|-|unless|count) ", r" \1 ", text)
+    text = re.sub(r"\n\s+(/|-|\*|unless|count) ", r" \1 ", text)
     cases = (FILES / "alerts.test.yml").read_text()
     alerts = re.findall(r"- alert: (\w+)\n\s+expr: (.*)", text)
     assert len(alerts) == text.count("- alert:")
@@ -57,6 +57,7 @@ def life(urls):
             ask("POST", f"{os.environ['GATE']}/hooks?t=a", {}).raise_for_status()
             for url in urls:
                 ask("POST", f"{url}/v1/limits/check", {"checks": [{"policy": "api", "key": "alice"}]})
+                ask("POST", f"{url}/v1/limits/check", {"checks": [{"policy": "deleted", "key": "alice"}]})
                 key = {"account": "shop", "key": str(time.time()), "fingerprint": "f"}
                 ask("POST", f"{url}/v1/idempotency/begin", key).raise_for_status()
                 ask("POST", f"{url}/api/v1/app/shop/msg", {"eventType": "a.b", "payload": {}}).raise_for_status()

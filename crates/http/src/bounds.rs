@@ -104,6 +104,8 @@ pub const AUDIT_BACKLOG_MAX: usize = 1_024;
 /// The maximum number of audit events per section that a node has in flight, so that they can't fill the system shard's
 /// queue.
 pub const AUDIT_IN_FLIGHT_MAX: usize = 16;
+/// The most policies that have their own label in a metric, and the most inline rates. Each makes two series.
+pub const POLICY_LABELS_MAX: usize = 250;
 /// The lengths to which an audit event truncates the path and each additional name. The longest key fits unless it is
 /// percent-encoded.
 pub const AUDIT_PATH_BYTES_MAX: usize = 1_024;

@@ -108,8 +108,13 @@ impl Services {
         }
         let all = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
         let own = all.filter(|((_, result), _)| !result.is_shadow_result());
-        for ((item, _), _) in own.clone().filter(|((_, result), _)| !result.allowed) {
-            self.exemption_log.record_denial(self, item);
+        for ((item, result), _) in own.clone() {
+            if mode != CheckMode::Shadow {
+                self.frontend.metrics.record_policy_check(&item.policy, result.allowed);
+            }
+            if !result.allowed {
+                self.exemption_log.record_denial(self, item);
+            }
         }
         self.traffic
             .record(own.map(|((item, result), degraded)| to_traffic_item(item, result, *degraded, mode)), now_ms());

@@ -38,6 +38,16 @@ pub fn build_registry(stats: &DispatchStats) -> Registry {
         "Delivery attempts, by outcome; refused: webhooks may not reach the address",
         attempts,
     );
+    let receivers = Family::<[(&str, &str); 1], Gauge>::default();
+    for (outcome, count) in [("reached", stats.receivers_reached), ("failed", stats.receivers_failed)] {
+        receivers.get_or_create(&[("outcome", outcome)]).set(count.cast_signed());
+    }
+    registry.register(
+        "receivers",
+        "Receivers that got a message's first attempt in the last ten minutes, by the last such attempt's outcome: \
+         reached (2xx or 429) or failed. An application's endpoints with one origin are one receiver",
+        receivers,
+    );
     let counters = [
         ("reports", "Applied commands that recorded outcomes of attempts", stats.reports),
         ("outcomes_recorded", "Outcomes in those commands", stats.outcomes_recorded),

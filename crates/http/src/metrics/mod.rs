@@ -3,6 +3,7 @@
 
 mod dispatch;
 mod node;
+mod policies;
 
 use std::{fmt, time::Duration};
 
@@ -18,6 +19,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
+use self::policies::PolicyCounters;
 use crate::Operation;
 
 /// The method and path label of requests that matched no operation.
@@ -82,7 +84,9 @@ pub struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
     durations: Family<OperationLabels, Histogram>,
+    rejected: Family<OperationLabels, Counter>,
     checks: Family<OutcomeLabels, Counter>,
+    policies: PolicyCounters,
     degraded: Family<DegradedLabels, Counter>,
     shadows: Family<ShadowLabels, Counter>,
     begins: Family<OutcomeLabels, Counter>,
@@ -120,6 +124,14 @@ impl Default for Metrics {
             "Time from a request's head to its response, by operation",
             durations.clone(),
         );
+        let rejected = Family::<OperationLabels, Counter>::default();
+        registry.register(
+            "http_rejected_requests",
+            "Requests and lines of batches that got a 4xx other than 409 and 429, as for a wrong token or an unknown \
+             policy, by operation",
+            rejected.clone(),
+        );
+        let policies = PolicyCounters::register(&mut registry);
         let checks = Family::<OutcomeLabels, Counter>::default();
         registry.register("checks", "Decisions on limits, by outcome", checks.clone());
         let degraded = Family::<DegradedLabels, Counter>::default();
@@ -230,7 +242,9 @@ impl Default for Metrics {
             certificates,
             requests,
             durations,
+            rejected,
             checks,
+            policies,
             degraded,
             shadows,
             begins,
@@ -258,16 +272,26 @@ impl Metrics {
     pub fn record_request(&self, operation: Option<&Operation>, status: StatusCode, took: Duration) {
         let (method, path) =
             operation.map_or((NO_OPERATION, NO_OPERATION), |operation| (operation.method, operation.path));
-        self.requests.get_or_create(&RequestLabels { method, path, class: StatusClass(status.as_u16() / 100) }).inc();
+        self.count_request(method, path, status);
         self.durations.get_or_create(&OperationLabels { method, path }).observe(took.as_secs_f64());
     }
 
     /// Counts a line of a batch as a request to the corresponding single call, because the batch itself gets a 200 even
     /// if all its lines fail.
     pub fn record_batch_line(&self, path: &'static str, status: StatusCode) {
-        self.requests
-            .get_or_create(&RequestLabels { method: "POST", path, class: StatusClass(status.as_u16() / 100) })
-            .inc();
+        self.count_request("POST", path, status);
+    }
+
+    fn count_request(&self, method: &'static str, path: &'static str, status: StatusCode) {
+        self.requests.get_or_create(&RequestLabels { method, path, class: StatusClass(status.as_u16() / 100) }).inc();
+        if status.is_client_error() && ![StatusCode::CONFLICT, StatusCode::TOO_MANY_REQUESTS].contains(&status) {
+            self.rejected.get_or_create(&OperationLabels { method, path }).inc();
+        }
+    }
+
+    /// Counts one item of a check under an enforced policy.
+    pub fn record_policy_check(&self, policy: &str, is_allowed: bool) {
+        self.policies.record(policy, is_allowed);
     }
 
     /// Counts the decision of a rate-limit check.

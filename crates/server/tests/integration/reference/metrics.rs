@@ -32,6 +32,8 @@ async fn the_reference_of_metrics_is_up_to_date() {
     let metrics = &api.frontends.frontend.metrics;
     metrics.record_shadow_check("api", "allowed");
     metrics.record_check(&CheckDecision { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
+    metrics.record_policy_check("api", true);
+    metrics.record_batch_line("/v1/limits/check", axum::http::StatusCode::NOT_FOUND);
     metrics.record_begin("started");
     metrics.record_completion("completed");
     metrics.record_publish("published");
