@@ -14,9 +14,6 @@ use crate::{
     signature::VerifyError,
 };
 
-/// The length of Mailgun's tokens.
-const TOKEN_CHARS: usize = 50;
-
 /// The signed values of a body, which borrow from it.
 pub struct BodySignature<'b> {
     body: &'b [u8],
@@ -52,6 +49,8 @@ struct AdyenItem<'b> {
     amount: AdyenAmount,
     event_code: String,
     success: String,
+    #[serde(borrow)]
+    event_date: Option<&'b RawValue>,
     #[serde(borrow)]
     additional_data: AdyenData<'b>,
 }
@@ -133,19 +132,29 @@ impl BodySignature<'_> {
         Ok(matching)
     }
 
-    /// Returns the event's id if the signed values make one. Adyen's copies of an event may differ in all others.
-    pub fn event_id(&self) -> Option<String> {
-        let Signed::Adyen(items) = &self.signed else { return None };
-        let texts = Vec::from_iter(items.iter().map(|item| item.signed_text() + "\n"));
-        let hash = Sha256::hash_parts(texts.iter().map(String::as_bytes));
-        Some(format!("{}-{}", items[0].psp_reference.as_deref().unwrap_or_default(), hex::encode(&hash[..16])))
+    /// Returns the event's id.
+    ///
+    /// Adyen sends news of a payment in copies whose signed fields are equal, so only its dates and signatures may differ in
+    /// a duplicate. Mailgun signs nothing of the event, so its token must be good for one event only.
+    pub fn event_id(&self) -> String {
+        match &self.signed {
+            Signed::Adyen(items) => {
+                let varying =
+                    items.iter().flat_map(|it| it.event_date.into_iter().chain([it.additional_data.signature]));
+                let rest = self.replaced(varying.map(|value| (value, String::new())).collect());
+                let reference = items[0].psp_reference.as_deref().unwrap_or_default();
+                format!("{reference}-{}", hex::encode(&Sha256::hash_parts([&rest[..]])[..16]))
+            }
+            // The signed text has no separator, but the tolerance leaves the timestamp only one possible end.
+            Signed::Mailgun(given) => text_of(given.token),
+        }
     }
 
     /// Returns the body with empty values in place of those that [`BodySignature::signed_anew`] writes.
     pub fn cleared(&self) -> Vec<u8> {
         let values = match &self.signed {
             Signed::Adyen(items) => Vec::from_iter(items.iter().map(|item| item.additional_data.signature)),
-            Signed::Mailgun(given) => Vec::from_iter(given.signatures().chain([given.timestamp, given.token])),
+            Signed::Mailgun(given) => Vec::from_iter(given.signatures().chain([given.timestamp])),
         };
         self.replaced(values.into_iter().map(|value| (value, String::new())).collect())
     }
@@ -156,13 +165,10 @@ impl BodySignature<'_> {
                 (item.additional_data.signature, Encoding::Base64.encode(&key.hmac(item.signed_text().as_bytes())))
             })),
             Signed::Mailgun(given) => {
-                // Apps refuse a token that they have seen, so each attempt gets its own.
-                let timestamp = now_s.to_string();
-                let token =
-                    hex::encode(Sha256::hash_parts([timestamp.as_bytes(), self.body]))[..TOKEN_CHARS].to_owned();
+                let (timestamp, token) = (now_s.to_string(), text_of(given.token));
                 let signature = hex::encode(key.hmac(format!("{timestamp}{token}").as_bytes()));
                 let signatures = given.signatures().map(|value| (value, signature.clone()));
-                signatures.chain([(given.timestamp, timestamp), (given.token, token)]).collect()
+                signatures.chain([(given.timestamp, timestamp)]).collect()
             }
         })
     }

@@ -79,7 +79,7 @@ check("Adyen gets [accepted], and its SDK verifies a payment with the secret's s
   for (const forged of [payment({}, OTHER), payment({}, SECRET, { amount: { value: 1, currency: "EUR" } }), '{"notificationItems": []}', "a=b"]) {
     assert.equal((await post(forged))[0], 401, forged);
   }
-  for (const fields of [{ success: "false" }, {}, { eventCode: "REFUND", originalReference: "78" }]) {
+  for (const fields of [{ success: "false" }, {}, { reason: "news of the same payment" }, { eventCode: "REFUND", originalReference: "78" }]) {
     assert.deepEqual(await post(payment({ ...fields, eventDate: "1" })), [200, "false", "[accepted]"]);
     assert.deepEqual(await post(payment({ ...fields, eventDate: "2" }, NEXT)), [200, "true", "[accepted]"]);
     const { body } = await site.next();
@@ -91,22 +91,25 @@ check("Adyen gets [accepted], and its SDK verifies a payment with the secret's s
   const { body, headers } = await site.next();
   assert.ok(adyen.validateHMACSignature(NEXT, headers.hmacsignature, body));
   const stored = await site.stored();
-  assert.deepEqual(stored.map(({ eventType }) => eventType), ["balancePlatform.transfer.created", "REFUND", "AUTHORISATION", "AUTHORISATION"]);
+  assert.deepEqual(stored.map(({ eventType }) => eventType), ["balancePlatform.transfer.created", "REFUND", ...Array(3).fill("AUTHORISATION")]);
   assert.equal(stored[1].payload.json.notificationItems[0].NotificationRequestItem.additionalData.hmacSignature, "");
 });
 
-check("Mailgun's SDK verifies a fresh signature, and none is stored", async (t) => {
+check("Mailgun's SDK verifies a fresh signature, none is stored, and a token is good for one event", async (t) => {
   const site = await start(t, "mailgun", [OTHER, SECRET]);
-  const event = (id, { secret = SECRET, ageS = 600, parent } = {}) => {
+  const event = (id, { secret = SECRET, ageS = 30_000, parent } = {}) => {
     const [timestamp, token] = [String(nowS() - ageS), randomBytes(25).toString("hex")];
     const signature = { timestamp, token, signature: hmac(secret, timestamp + token), "parent-signature": parent && hmac(parent, timestamp + token) };
     return JSON.stringify({ signature, "event-data": { id, timestamp: 1770920772.25, event: "delivered" } });
   };
-  for (const forged of [event("a", { secret: NEXT }), event("a", { ageS: 1_000 }), "timestamp=1"]) assert.equal((await post(forged))[0], 401);
+  for (const forged of [event("a", { secret: NEXT }), event("a", { ageS: 90_000 }), "timestamp=1"]) assert.equal((await post(forged))[0], 401);
   for (const [id, how, field] of [["a", {}, "signature"], ["b", { secret: NEXT, parent: SECRET }, "parent-signature"]]) {
-    assert.deepEqual([await post(event(id, how)), await post(event(id, how))], [[200, "false", ""], [200, "true", ""]]);
+    const body = event(id, how);
+    const edited = JSON.stringify({ ...JSON.parse(body), "event-data": { id: "made up", event: "complained" } });
+    assert.deepEqual([await post(body), await post(body), await post(edited)], [[200, "false", ""], [200, "true", ""], [200, "true", ""]]);
     const { signature, "event-data": data } = JSON.parse((await site.next()).body);
     const code = "from mailgun.security import SecurityGuard; print(SecurityGuard.verify_webhook(*a, max_age_seconds=300))";
+    assert.equal(signature.token, JSON.parse(body).signature.token);
     assert.deepEqual([data.id, python(code, SECRET, signature.token, signature.timestamp, signature[field])], [id, "True"]);
   }
   assert.deepEqual((await site.stored()).map(({ eventType, payload }) => [eventType, payload.json.signature.signature]), [["delivered", ""], ["delivered", ""]]);
@@ -130,8 +133,8 @@ check("an endpoint verification gets the response of the secret that signed it o
   const site = await start(t, "standard-webhooks", secrets, { successors: [{ secret: secrets[2], successor: secrets[1] }] });
   const challenge = randomBytes(32).toString("base64");
   const signed = (secret, at) => ({ "webhook-id": "msg_1", "webhook-timestamp": String(at), "webhook-signature": new Webhook(secret).sign("msg_1", new Date(at * 1_000), "{}") });
-  for (const [headers, secret] of [[signed(secrets[0], nowS()), secrets[0]], [signed(secrets[0], 1), secrets[0]], [{}, secrets[1]]]) {
-    const answer = await fetch(`${gates[0]}/hooks`, { method: "POST", headers: { ...headers, "webhook-challenge": challenge }, body: "{}" });
+  for (const [headers, secret, body = "{}"] of [[signed(secrets[0], nowS()), secrets[0]], [signed(secrets[0], 1), secrets[0]], [{}, secrets[1]], [{}, secrets[1], " ".repeat(70_000)]]) {
+    const answer = await fetch(`${gates[0]}/hooks`, { method: "POST", headers: { ...headers, "webhook-challenge": challenge }, body });
     assert.equal(answer.status, 204);
     new Webhook(secret).verifyEndpointVerificationResponse(challenge, answer.headers.get("webhook-challenge-response"));
   }

@@ -205,7 +205,9 @@ impl IncomingWebhook<'_> {
         let read = |bytes_max| read_body_bytes(body, bytes_max, self.context.reserve_body().within(&local.buffered));
         let public_url = self.spec.public_url.as_deref().unwrap_or_default();
         if let Some(challenge) = handshake::standard_challenge(scheme, &head.headers) {
-            let content = SignedContent { public_url, target, body: &read(BODY_BYTES_UNCOUNTED).await? };
+            // The body only helps to choose the secret, so a larger one is left unread.
+            let body = read(BODY_BYTES_UNCOUNTED).await.unwrap_or_default();
+            let content = SignedContent { public_url, target, body: &body };
             let response = handshake::respond_to_standard(signer, (&head.headers, content), challenge);
             return Ok(AcceptedWebhook::Challenge(response));
         }
@@ -236,7 +238,7 @@ impl IncomingWebhook<'_> {
             WebhookCredentials::InBody => {
                 let claimed = scheme.parse_body_signature(&body)?;
                 let (verified_by, id) = (claimed.verify(scheme, &signer.keys, now_ms / 1_000)?, claimed.event_id());
-                (verified_by, id, attach_permit(claimed.cleared().into(), body))
+                (verified_by, Some(id), attach_permit(claimed.cleared().into(), body))
             }
         };
         local.record_verified(now_ms);

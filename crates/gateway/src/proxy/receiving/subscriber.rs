@@ -13,7 +13,10 @@ use onceward_core::{
     webhooks::{InboxSubscriber, Name, ReceivedRequest},
 };
 use onceward_gates::{receiving::signer::RouteSigner, request::context::host_of};
-use onceward_schemes::{scheme::SignedPart, signature::BODY_HASH};
+use onceward_schemes::{
+    scheme::{SignedPart, SpecialProvider},
+    signature::BODY_HASH,
+};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
@@ -34,8 +37,9 @@ impl IncomingWebhook<'_> {
         let host = self.host().filter(|_| !is_known);
         let query =
             scheme.canonical_url(if is_known && !scheme.signs(&SignedPart::Url) { "" } else { query }.to_owned());
-        // A signed id identifies the event by itself, and the type may come from an unsigned header.
-        let event_type = event_type.as_ref().filter(|_| !is_known || scheme.id_header.is_empty());
+        // A signed id identifies the event by itself, and the type may be unsigned.
+        let has_signed_id = !scheme.id_header.is_empty() || scheme.special == Some(SpecialProvider::Mailgun);
+        let event_type = event_type.as_ref().filter(|_| !is_known || !has_signed_id);
 
         // Leave out query parameters that differ per event, or each event would get its own queue.
         let is_of_event = |pair: &&str| {
