@@ -243,7 +243,7 @@ groups:
       # The clients fail open or retry, so nothing else may show this. The 3 makes it need about 30 calls.
       - alert: OncewardCallsRejected
         expr: >-
-          sum by (onceward_cluster, path) (increase(onceward_http_rejected_requests_total{method="POST",path=~"/v1/(limits|idempotency)/(check|begin|complete|batch)|/v1/messages|/api/v1/app/.app_id./msg"}[10m]))
+          sum by (onceward_cluster, path) (increase(onceward_http_rejected_requests_total{method="POST",path=~"/v1/limits/(check|batch)|/v1/idempotency(/begin|/complete|-batch)|/v1/messages|/api/v1/app/.app_id./msg(/batch)?"}[10m]))
           / (sum by (onceward_cluster, path) (increase(onceward_http_requests_total{method="POST"}[10m])) + 3) > 0.9
         for: 5m
         labels: { severity: critical }
@@ -287,6 +287,15 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Gates fail {{ $value | humanizePercentage }} of their requests themselves, as when an upstream can't be reached. The console's page Gates shows the routes."
+
+      - alert: OncewardGatesRefuseAll
+        expr: >-
+          sum by (onceward_cluster) (increase(onceward_gate_request_duration_seconds_count{outcome="unauthorized"}[10m]) or 0 * up)
+          * (sum by (onceward_cluster) (increase(onceward_gate_request_duration_seconds_count{outcome=~"passed|replayed|received"}[10m]) or 0 * up) == bool 0) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Gates respond with 401 to every request. Unless only scanners call them, look at their issuers, keys and secrets."
 
       - alert: OncewardEnvoyCallsFail
         expr: >-

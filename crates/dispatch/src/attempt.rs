@@ -380,9 +380,12 @@ impl DispatchContext {
             annotate_span(&span, &outcome);
         }
         self.failing.record_outcome(&outcome);
-        if delivery.tries == 0 && !is_of_inbox {
-            // A receiver that asks for a slower pace has been reached.
-            let is_reached = verdict == DeliveryVerdict::Succeeded || is_refused;
+        if delivery.is_ordered && has_failed && is_last {
+            self.failing.record_block(&outcome);
+        }
+        // A receiver that asks for a slower pace has been reached.
+        let is_reached = verdict == DeliveryVerdict::Succeeded || is_refused;
+        if (delivery.tries == 0 || is_reached) && !is_of_inbox {
             self.reach.record(endpoint.app, &target.url, is_reached, Instant::now());
         }
         if verdict == DeliveryVerdict::Probed && !was_sent {

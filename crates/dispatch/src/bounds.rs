@@ -68,8 +68,10 @@ pub const FAILURE_SCAN_PAGE: usize = 32;
 pub const FAILURE_SCAN_DELAY: Duration = Duration::from_millis(10);
 /// The most consecutive failures per endpoint that a new leader reads from the stored attempts.
 pub const SCANNED_FAILURES_MAX: usize = 32;
-/// For how long a first attempt counts in the metric of reached receivers, and the most receivers that it counts.
+/// For how long an attempt counts in the metric of reached receivers, for how long a failure does if no success follows it,
+/// and the most receivers that it counts.
 pub const REACH_WINDOW: Duration = Duration::from_mins(10);
+pub const REACH_OUTAGE_MAX: Duration = Duration::from_hours(6);
 pub const REACH_RECEIVERS_MAX: usize = 10_000;
 
 /// The most OAuth tokens that a node caches. Each takes at most 16 KiB, and usually 1 KiB.

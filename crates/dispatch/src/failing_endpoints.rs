@@ -1,5 +1,5 @@
-//! Tracks the endpoints whose last attempt failed, for troubleshooting. A node records its own attempts in memory, and
-//! loads earlier failures when it becomes a shard's leader.
+//! Tracks the endpoints whose last attempt failed or that are blocked, for troubleshooting. A node records its own attempts
+//! in memory, and loads earlier failures when it becomes a shard's leader.
 
 use std::collections::HashMap;
 
@@ -49,16 +49,26 @@ pub struct FailingEndpoint {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct FailingEndpoints(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
+pub(crate) struct FailingEndpoints {
+    failing: FailureTable,
+    /// Endpoints at which a message has blocked an ordering queue. A success in another queue doesn't remove them, so the
+    /// reader must check if they are still blocked.
+    blocked: FailureTable,
+}
 
 impl FailingEndpoints {
     pub(crate) fn record_outcome(&self, outcome: &DeliveryOutcome) {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         if outcome.verdict == DeliveryVerdict::Succeeded {
-            self.0.lock().remove(&endpoint);
+            self.failing.0.lock().remove(&endpoint);
         } else {
-            self.record_failure(endpoint, &outcome.response);
+            self.failing.record(endpoint, &outcome.response);
         }
+    }
+
+    /// Records the last attempt of a message that later ones wait for.
+    pub(crate) fn record_block(&self, outcome: &DeliveryOutcome) {
+        self.blocked.record(EndpointKey { app: outcome.app, endpoint: outcome.endpoint }, &outcome.response);
     }
 
     /// Loads the stored failures of one page of endpoints, starting after `after`. Returns the cursor for the next
@@ -70,17 +80,36 @@ impl FailingEndpoints {
     ) -> Result<Option<EndpointKey>, RowsError> {
         let page = webhooks::endpoints_after(rows, after, FAILURE_SCAN_PAGE)?;
         for endpoint in &page {
-            let known_ms = self.0.lock().get(endpoint).map(|known| known.last_wall_ms);
+            let known_ms = self.failing.0.lock().get(endpoint).map(|known| known.last_wall_ms);
             for answer in webhooks::recent_failed_responses(rows, *endpoint, SCANNED_FAILURES_MAX)?.iter().rev() {
                 if known_ms < Some(answer.started_wall_ms) {
-                    self.record_failure(*endpoint, answer);
+                    self.failing.record(*endpoint, answer);
                 }
+            }
+            if let Some(message) = webhooks::blocking_messages(rows, *endpoint)?.pop()
+                && let Some((_, answer)) = webhooks::last_response(rows, *endpoint, message)?
+            {
+                self.blocked.record(*endpoint, &answer);
             }
         }
         Ok(page.get(FAILURE_SCAN_PAGE - 1).copied())
     }
 
-    fn record_failure(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
+    /// Returns the endpoints that fail or may be blocked, the longest-failing first.
+    pub(crate) fn list(&self) -> Vec<FailingEndpoint> {
+        let mut by_endpoint = self.blocked.0.lock().clone();
+        by_endpoint.extend(self.failing.0.lock().clone());
+        let mut all = Vec::from_iter(by_endpoint.into_values());
+        all.sort_by_key(|known| known.since_wall_ms);
+        all
+    }
+}
+
+#[derive(Debug, Default)]
+struct FailureTable(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
+
+impl FailureTable {
+    fn record(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
         let mut failing = self.0.lock();
         // A response body is the receiver's data and is not kept. If there was no response, `body` holds our own error
         // message.
@@ -102,13 +131,6 @@ impl FailingEndpoints {
             oldest.and_then(|oldest| failing.remove(&oldest));
         }
         failing.insert(endpoint, now);
-    }
-
-    /// Returns the failing endpoints, the longest-failing first.
-    pub(crate) fn list(&self) -> Vec<FailingEndpoint> {
-        let mut all: Vec<FailingEndpoint> = self.0.lock().values().cloned().collect();
-        all.sort_by_key(|known| known.since_wall_ms);
-        all
     }
 }
 

@@ -10,9 +10,10 @@ use onceward_core::webhooks::{AppId, origin};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::bounds::{REACH_RECEIVERS_MAX, REACH_WINDOW};
+use crate::bounds::{REACH_OUTAGE_MAX, REACH_RECEIVERS_MAX, REACH_WINDOW};
 
-/// The time and the result of the last first attempt to each receiver, which is one application's use of one origin.
+/// The time and the result of the last first attempt or success at each receiver, which is one application's use of one
+/// origin.
 #[derive(Debug, Default)]
 pub(crate) struct ReachTracker {
     hasher: RandomState,
@@ -27,10 +28,13 @@ impl ReachTracker {
         }
     }
 
-    /// Returns how many receivers were reached within [`REACH_WINDOW`], and how many were not. It forgets the others.
+    /// Returns how many receivers were reached within [`REACH_WINDOW`], and how many were not. It forgets the others,
+    /// except for failures that no success has followed: an outage doesn't end because few messages are published.
     pub(crate) fn count(&self, now: Instant) -> (u64, u64) {
         let mut receivers = self.receivers.lock();
-        receivers.retain(|_, (at, _)| now - *at < REACH_WINDOW);
+        let last_success = receivers.values().filter(|(_, is_reached)| *is_reached).map(|(at, _)| *at).max();
+        receivers
+            .retain(|_, (at, _)| now - *at < if Some(*at) > last_success { REACH_OUTAGE_MAX } else { REACH_WINDOW });
         let reached = receivers.values().filter(|(_, is_reached)| *is_reached).count();
         (reached as u64, (receivers.len() - reached) as u64)
     }
@@ -50,5 +54,8 @@ mod tests {
         tracker.record(other, "https://a.example/1", true, now + REACH_WINDOW / 2);
         assert_eq!(tracker.count(now + REACH_WINDOW / 2), (1, 2));
         assert_eq!(tracker.count(now + REACH_WINDOW), (1, 0));
+        tracker.record(one, "https://b.example/", false, now + REACH_WINDOW);
+        assert_eq!(tracker.count(now + REACH_WINDOW * 3), (0, 1), "no success has followed");
+        assert_eq!(tracker.count(now + REACH_WINDOW + REACH_OUTAGE_MAX), (0, 0));
     }
 }

@@ -235,7 +235,13 @@ impl Route {
     ) -> BoxFuture<'static, Response> {
         match caller.and_then(|caller| caller.check_access(self.operation.access).map(|()| caller)) {
             Ok(caller) => context.caller.set(caller).expect("a request is routed once"),
-            Err(problem) => return Box::pin(ready(problem.into_response())),
+            Err(problem) => {
+                // Many wrong tokens get 429, which otherwise is a check's usual denial.
+                if problem.code == Code::RateLimited {
+                    context.frontend.metrics.record_rejected(self.operation.method, self.operation.path);
+                }
+                return Box::pin(ready(problem.into_response()));
+            }
         }
         let Operation { method, path, body_bytes_max, .. } = self.operation;
         // HTTP gives the body of a GET no meaning, and some wrappers send one with every call.

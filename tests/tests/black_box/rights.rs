@@ -7,6 +7,7 @@ use futures::future::join_all;
 use onceward_tests::{
     client::{ApiClient, ApiResponse},
     cluster::Cluster,
+    config::TOKEN,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -623,4 +624,21 @@ async fn api_tokens_can_be_configured_by_hash_expire_and_are_reloaded_on_sighup(
     assert!(expired.body.contains("expired"), "{expired:?}");
     policies("a-token-known-by-its-hash").await.expect_status(401);
     policies(&secret("admin")).await.expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_call_with_a_wrong_token_counts_as_rejected_also_when_it_is_throttled() {
+    let admin = json!([{ "name": "admin", "secret": TOKEN, "role": "admin" }]);
+    let builder = Cluster::builder().nodes(1).data_shards(1);
+    let cluster = builder.set("auth.tokens", toml::Value::try_from(admin).unwrap()).start().await;
+    let [stranger, api] = ["a-token-that-has-expired", TOKEN]
+        .map(|it| ApiClient::with_token(cluster.api(1).url, it, [127, 0, 0, 1].into()));
+    let mut calls = 1;
+    while stranger.check("1/h", "ann").await.status == 401 {
+        calls += 1;
+    }
+    api.check("1/h", "ann").await.expect_status(200);
+    api.check("1/h", "ann").await.expect_status(429);
+    let counted = format!("rejected_requests_total{{method=\"POST\",path=\"/v1/limits/check\"}} {calls}\n");
+    assert!(api.get("/metrics").await.body.contains(&counted), "{counted}");
 }

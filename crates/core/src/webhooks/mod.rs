@@ -88,7 +88,7 @@ pub use deliveries::dispatch::{
     read_message_metadata, recent_failed_responses,
 };
 pub(crate) use deliveries::ordering::QueueId;
-pub use deliveries::ordering::{DeliveryOrder, SkipDelivery};
+pub use deliveries::ordering::{DeliveryOrder, SkipDelivery, blocking_messages};
 pub(crate) use deliveries::outcome::OPERATIONAL_EVENT_ROWS;
 pub use deliveries::outcome::{
     AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, DeliveryVerdict, ReceiverResponse, RecordOutcomes,
@@ -117,7 +117,7 @@ pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;
 pub(crate) use messages::message::EventIdMatch;
 pub use messages::message::{
-    ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, TEST_TAG, endpoint_count,
+    ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, TEST_TAG, check_tag_filter, endpoint_count,
 };
 pub(crate) use messages::payload::to_uncompressed as uncompressed_payload;
 pub use queries::query::{

@@ -44,8 +44,9 @@ pub fn build_registry(stats: &DispatchStats) -> Registry {
     }
     registry.register(
         "receivers",
-        "Receivers that got a message's first attempt in the last ten minutes, by the last such attempt's outcome: \
-         reached (2xx or 429) or failed. An application's endpoints with one origin are one receiver",
+        "Receivers of the last ten minutes, by their last outcome: reached (2xx or 429), or failed (a message's first \
+         attempt). A failure counts for up to six hours while nothing succeeds. An application's endpoints with one \
+         origin are one receiver",
         receivers,
     );
     let counters = [

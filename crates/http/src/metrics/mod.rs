@@ -127,8 +127,8 @@ impl Default for Metrics {
         let rejected = Family::<OperationLabels, Counter>::default();
         registry.register(
             "http_rejected_requests",
-            "Requests and lines of batches that got a 4xx other than 409 and 429, as for a wrong token or an unknown \
-             policy, by operation",
+            "Requests and lines of batches that had a wrong token, or got a 4xx other than 409 and 429, as for an \
+             unknown policy, by operation",
             rejected.clone(),
         );
         let policies = PolicyCounters::register(&mut registry);
@@ -285,8 +285,12 @@ impl Metrics {
     fn count_request(&self, method: &'static str, path: &'static str, status: StatusCode) {
         self.requests.get_or_create(&RequestLabels { method, path, class: StatusClass(status.as_u16() / 100) }).inc();
         if status.is_client_error() && ![StatusCode::CONFLICT, StatusCode::TOO_MANY_REQUESTS].contains(&status) {
-            self.rejected.get_or_create(&OperationLabels { method, path }).inc();
+            self.record_rejected(method, path);
         }
+    }
+
+    pub(crate) fn record_rejected(&self, method: &'static str, path: &'static str) {
+        self.rejected.get_or_create(&OperationLabels { method, path }).inc();
     }
 
     /// Counts one item of a check under an enforced policy.

@@ -226,7 +226,7 @@ impl WebhookTx<'_> {
 
 /// Returns the exhausted messages that block an endpoint's queues, oldest first. It looks at [`QUEUES_SEARCHED_MAX`]
 /// queues, and leaves out a message that is being resent.
-pub(crate) fn blocking_messages(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<Vec<MessageId>, RowsError> {
+pub fn blocking_messages(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<Vec<MessageId>, RowsError> {
     let (prefix, mut blocking) = (keys::endpoint_rows_prefix(Kind::Queue, endpoint), Vec::new());
     for (key, value) in rows.scan(Table::State, &prefix, None, QUEUES_SEARCHED_MAX)? {
         if let Some(message) = decode::<QueueRow>(&key, &value)?.blocked_by

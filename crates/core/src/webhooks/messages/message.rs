@@ -12,7 +12,7 @@ use crate::{
     faults::{self, Fault},
     format::{Capability, Format},
     id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId},
-    names::{AppRef, EndpointRef, MessageRef, Name},
+    names::{AppRef, EndpointRef, LabelError, MessageRef, Name, check_tag},
     rows::{ReadRows, RowsError, Table, corruption_error, read},
     sha256::Sha256,
     time::ShardTime,
@@ -32,6 +32,11 @@ use crate::{
 
 /// The tag of an example that was sent to one endpoint. Publishers' tags can't have a colon.
 pub const TEST_TAG: &str = "onceward:test";
+
+/// Checks a tag by which messages are selected, which may also be [`TEST_TAG`].
+pub fn check_tag_filter(text: &str) -> Result<(), LabelError> {
+    if text == TEST_TAG { Ok(()) } else { check_tag(text) }
+}
 
 /// A message to be published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
