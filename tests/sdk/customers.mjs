@@ -87,7 +87,7 @@ async function aCustomerIsFoundByNameAndGetsAPlan() {
   await done("POST", "/v1/idempotency/begin", { account: ann, key: "order-1", fingerprint: "f", lease_ms: 600_000 });
   await done("POST", `/api/v1/app/${encodeURIComponent(ann)}/endpoint`, { url: "http://127.0.0.1:9/webhooks" });
   await page.reload();
-  for (const text of ["85,000 of 100,000 used", "4,000 reserved", "11,000 remaining"]) await meter("monthly").getByText(text).waitFor();
+  for (const text of ["89,000 of 100,000 used", "4,000 reserved", "11,000 remaining"]) await meter("monthly").getByText(text).waitFor();
   await meter("exports").getByText("1 of 5 in use").waitFor();
   await meter("monthly").getByText("Billing anchor 2026-01-15 00:00:00 Europe/Berlin").waitFor();
   await page.getByRole("row", { name: /order-1.*In progress/ }).waitFor();
@@ -98,7 +98,7 @@ async function aCustomerIsFoundByNameAndGetsAPlan() {
   assert.deepEqual([(await usage("login")).used, (await usage("monthly")).used], [0, 85_000]);
   const customer = page.url();
   await link("Customers").click();
-  await page.getByRole("row", { name: `${ann} Ann's <Books> pro exports, monthly, rate 85,000 of 100,000 monthly` }).waitFor();
+  await page.getByRole("row", { name: `${ann} Ann's <Books> pro exports, monthly, rate 89,000 of 100,000 monthly` }).waitFor();
   for (const [text, plan, keys] of [["BOOKS", "", [ann, "b", "z"]], ["", "banned", []], ["AUTH0", "pro", [ann]]]) {
     await page.getByRole("searchbox").fill(text);
     await page.getByLabel("Plan", { exact: true }).selectOption(plan);
@@ -116,7 +116,7 @@ async function aCustomerIsFoundByNameAndGetsAPlan() {
 async function theCustomerSeesTheSameUsage() {
   await button(`Open portal of ${ann}`).click();
   await link("Usage").click();
-  await meter("monthly").getByText("85,000 of 100,000 used").waitFor();
+  await meter("monthly").getByText("89,000 of 100,000 used").waitFor();
 }
 
 async function historyCreditsAndOverageAreShown(customer) {

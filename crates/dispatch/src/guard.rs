@@ -339,7 +339,10 @@ mod tests {
             assert!(vet(other).is_err(), "{other}");
         }
         let said = vet("10.0.0.1").unwrap_err().to_string();
-        assert_eq!(said, "10.0.0.1 is a private address: not allowed");
+        assert_eq!(
+            said,
+            "10.0.0.1 is a private address: not allowed, unless the setting webhooks.allow_private has it"
+        );
     }
 
     #[test]
@@ -409,7 +412,8 @@ mod tests {
         let said = guard(&[]).check_url("http://2130706433/").unwrap_err().to_string();
         assert_eq!(
             said,
-            "points to an address that webhooks may not reach: 127.0.0.1 is a loopback address: not allowed"
+            "points to an address that webhooks may not reach: 127.0.0.1 is a loopback address: not allowed, \
+             unless the setting webhooks.allow_private has it"
         );
     }
 

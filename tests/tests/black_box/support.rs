@@ -163,7 +163,7 @@ async fn exact_ban_match_is_listed_first_and_banning_a_refused_key_gives_no_warn
         let (form, headers) =
             (format!("policy=api&key={key}&for=1h"), [("content-type", "application/x-www-form-urlencoded")]);
         let answer = api.send("POST", "/console/bans", &headers, form.into_bytes()).await.unwrap();
-        assert_eq!(answer.body.contains("had no usage"), is_unused, "{key}");
+        assert_eq!(answer.body.contains("had no request for it"), is_unused, "{key}");
     }
     let page = api.get("/console/customers?q=cus_1").await.body;
     assert!(page.find(">view:cus_1<").unwrap() < page.find(">cus_10<").unwrap(), "{page}");

@@ -3,7 +3,7 @@
 use axum::{Json, extract::State, http::StatusCode};
 use onceward_core::webhooks::{
     CancelOrResumeJob, EndpointRef, JobId, JobSelection, JobState, JobView, ListPage, MessageFilter, MissingObject,
-    StartJob, WakeTrigger, WebhookAction, WebhookQuery, bounds::FILTER_MAX, check_channel, check_tag,
+    StartJob, WakeTrigger, WebhookAction, WebhookQuery, bounds::FILTER_MAX, check_channel, check_tag_filter,
 };
 use onceward_http::{
     call::Deadline,
@@ -120,7 +120,8 @@ pub fn parse_bulk(body: &[u8]) -> Result<(JobSelection, MessageFilter), Problem>
         complete.parse_optional(body.event_types, |field| fields::parse_type_set(&mut validator, field, "eventTypes"));
     let channel = complete
         .parse_optional(body.channel, |field| fields::parse_label(&mut validator, field, "channel", check_channel));
-    let tag = complete.parse_optional(body.tag, |field| fields::parse_label(&mut validator, field, "tag", check_tag));
+    let tag =
+        complete.parse_optional(body.tag, |field| fields::parse_label(&mut validator, field, "tag", check_tag_filter));
     let succeeded = complete.parse_optional(body.status, |field| {
         let status = validator.number(field, || "status".to_owned(), 0..=2, "0 or 2")?;
         match status {

@@ -251,7 +251,8 @@ async fn host_is_resolved_once_and_only_the_checked_address_is_dialled() {
     let sender = sender_with(&[], TIMEOUT, resolver.clone());
     assert!(sender.check_url(&url).await.is_ok());
     let answered = sender.post(&post(&url)).await;
-    let said = "the name hooks.example has no address that webhooks may reach: it must resolve to a public one";
+    let said = "the name hooks.example has no address that webhooks may reach: it must resolve to a public one, \
+        or one in the setting webhooks.allow_private";
     assert_eq!(answered.failure.unwrap().to_string(), said);
     assert_eq!(receiver.connections(), 0);
     assert_eq!(resolver.lookups.load(Relaxed), 2, "one when it was made, one for the attempt");
@@ -274,7 +275,8 @@ async fn ip_literals_are_checked_on_connect_and_blocked_dns_results_are_skipped(
     let strict = sender_with(&[], TIMEOUT, ScriptedResolver::of(&[&["10.0.0.1", "127.0.0.1"]]));
     for host in ["127.0.0.1", "2130706433", "[::ffff:127.0.0.1]", "0x7f.1"] {
         let answered = strict.post(&post(&format!("http://{host}:{port}/"))).await;
-        assert_eq!(answered.failure.unwrap().to_string(), "127.0.0.1 is a loopback address: not allowed", "{host}");
+        let said = "127.0.0.1 is a loopback address: not allowed, unless the setting webhooks.allow_private has it";
+        assert_eq!(answered.failure.unwrap().to_string(), said, "{host}");
     }
     assert_eq!(receiver.connections(), 0);
     let url = format!("http://hooks.example:{port}/");
@@ -295,7 +297,8 @@ async fn new_endpoint_url_is_rejected_only_if_all_its_addresses_are_blocked() {
     };
     let error = check(&[&["10.0.0.1", "fd00::1"]]).await.unwrap_err();
     assert!(matches!(error, UrlError::Name(_)));
-    let said = "points to hooks.example, which has no address that webhooks may reach: it must resolve to a public one";
+    let said = "points to hooks.example, which has no address that webhooks may reach: it must resolve to a public one, \
+        or one in the setting webhooks.allow_private";
     assert_eq!(error.to_string(), said, "nothing of the inner network");
     assert!(check(&[&["10.0.0.1", "8.8.8.8"]]).await.is_ok());
     assert!(check(&[]).await.is_ok(), "a name that doesn't resolve is judged when it is dialled");

@@ -16,7 +16,7 @@ use chrono::{DateTime, Utc};
 use onceward_core::webhooks::{
     Id, LabelError, ListPage, MessageFilter, Name, PageRequest,
     bounds::{FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
-    check_channel, check_tag,
+    check_channel, check_tag_filter,
 };
 use onceward_http::{
     json::{DUPLICATE, Validator, truncate_for_error},
@@ -143,7 +143,7 @@ impl QueryParameters {
         MessageFilter {
             event_types: self.event_types(),
             channel: self.parse_label("channel", check_channel),
-            tag: self.parse_label("tag", check_tag),
+            tag: self.parse_label("tag", check_tag_filter),
             before_wall_ms: self.parse_timestamp("before"),
             after_wall_ms: self.parse_timestamp("after"),
         }

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::{
     Console, ConsoleQuery, customers, form_merge, nodes,
-    pages::{self, ErrorPage, policy::PolicyPage},
+    pages::{self, ErrorPage, bans::CustomerBans, policy::PolicyPage},
     policy_form::{self, labels::problem_in_form_words, risks::Risks},
     refusals,
     session::ConsoleSession,
@@ -209,6 +209,13 @@ async fn render_policy_page(
         meter,
         assignments
     );
+    let mut hidden_ban = CustomerBans::default();
+    if session.sees_bans() && meter.iter().flatten().any(|meter| meter.usage.banned_for_ms.is_none()) {
+        match limits::ban_list::ban_of_key(&console.services, policy, &shown.key, deadline).await {
+            Ok(ban) => hidden_ban.bans.extend(ban),
+            Err(problem) => hidden_ban.incomplete = Some(problem.detail),
+        }
+    }
     let may_change = session.has_permission(Permission::Policies);
     let may_reset = session.may_reset(policy);
     let (minutes, original) = (&hour.minutes, &policy_form::from_policy(&as_json(policy)));
@@ -218,6 +225,7 @@ async fn render_policy_page(
         minutes,
         refusals,
         meter,
+        hidden_ban,
         assignments,
         form,
         original,

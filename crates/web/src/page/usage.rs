@@ -140,11 +140,11 @@ impl UsageMeter {
         match (self.allowance(), self.remaining_tokens()) {
             _ if self.usage.exempt => html! { "Unlimited" },
             _ if self.usage.banned_for_ms.is_some() => badge(self.tone(true, true), "Banned"),
-            (None, _) => html! { "No access" },
+            (None, _) => badge(self.tone(true, true), "No access"),
             (_, Some(tokens)) => {
                 html! { (format_number(tokens)) " of " (pluralize(self.usage.limit, "token")) " left" }
             }
-            (Some(0), None) if self.refuses() => html! { "No credits left" },
+            (Some(0), None) if self.refuses() => badge(self.tone(true, true), "No credits left"),
             (Some(0), None) => html! { (format_number(self.used())) " used" },
             (Some(allowance), None) => html! { (format_number(self.used())) " of " (format_number(allowance)) },
         }

@@ -110,7 +110,7 @@ impl Pressed {
                 notice(Tone::Warning, "Nothing more was queued. What is pending is sent once the endpoint is enabled.")
             }
             JobState::Finished if sent == 0 && reader.has_pending().await? => {
-                notice(Tone::Info, "Nothing more was queued. The pending messages are on their way already.")
+                notice(Tone::Info, "Nothing more was queued. Messages that are still pending need no recovery.")
             }
             JobState::Finished if sent == 0 => {
                 notice(Tone::Info, "Nothing was resent: there are no such messages whose payload is still kept.")

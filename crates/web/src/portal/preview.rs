@@ -44,7 +44,7 @@ pub async fn preview_messages(
         let query =
             |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
         let found: ListPage<MessageView> = query_page(services, page, query, deadline).await?;
-        latest.extend(found.items.into_iter().map(|message| (message.id, message)));
+        latest.extend(found.items.into_iter().filter(|it| !it.is_test()).map(|message| (message.id, message)));
     }
     let filter = options.filter.as_ref().and_then(|text| Filter::parse(text).ok());
     let previewed = |mut message: MessageView| {

@@ -34,6 +34,7 @@ async fn a_ban_that_a_plan_an_exemption_or_a_shadow_hides_is_listed_and_lifted()
         );
         let listed = console_text(&api, &format!("bans?policy={name}")).await;
         assert!(listed.contains(if is_enforced { " ann Banned" } else { " ann Ban not enforced" }), "{listed}");
+        assert!(console_text(&api, &format!("policy/{name}?key=ann")).await.contains("Lift"), "{name}");
         for said in ["The ban is lifted", "isn't banned now"] {
             let page = post_form(&api, &format!("policy/{name}/fill"), "key=ann&ban=lift").await;
             assert!(page.contains(said), "{name}: {page}");

@@ -42,7 +42,10 @@ async fn an_example_is_marked_as_a_test_and_no_other_endpoint_gets_it_under_a_ne
     );
     let example = receiver.wait("/staging", 1, WAIT_MAX).await.remove(0);
     assert_eq!(example.header("onceward-test"), "true");
+    assert!(portal(&api, &token, "/portal/new/preview", Some("filter=")).await.contains("no messages of these"));
     let real = api.publish("shop", "order.paid", &json!({})).await.id;
+    let tests = api.webhooks_get("/app/shop/msg?tag=onceward:test").await.expect_status(200).json();
+    assert!(tests["data"].as_array().unwrap().iter().map(|it| it["id"].as_str().unwrap()).eq([example.id()]));
     let production = api.create_endpoint("shop", &receiver, "/production", json!({})).await.id;
 
     let leader = cluster.leader_of_shard(cluster.shard_of_account("shop")).await;
@@ -106,7 +109,7 @@ async fn a_blocked_endpoint_says_so_on_both_sites_after_its_url_is_fixed_and_its
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_blocked_ordering_key_shows_beside_others_that_are_delivered_until_it_is_skipped() {
-    let cluster = cluster().nodes(1).start().await;
+    let mut cluster = cluster().nodes(1).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let (app, _) = shop(&api).await;
     receiver.script("/", [slowly(500), slowly(500), slowly(200)]);
@@ -124,11 +127,17 @@ async fn one_blocked_ordering_key_shows_beside_others_that_are_delivered_until_i
     assert!(receivers("failed").await && !receivers("reached").await);
     api.wait_attempts("shop", &publish("bob").await, 1, WAIT_MAX).await;
     assert!(!receivers("failed").await && receivers("reached").await);
+    wait_for_words(&api, "overview", "1 endpoint is blocked.").await;
+    cluster.kill(1);
+    cluster.start(1);
+    until("the node is back", WAIT_MAX, async || api.is_ready().await).await;
+    wait_for_words(&api, "webhooks", "Blocked shop 500").await;
     let own = format!("endpoint?app={app}&endpoint={id}");
     assert!(console_text(&api, &own).await.contains(&format!("blocked: the message {first}")));
     let page = post_form(&api, "endpoint/skip", &format!("app={app}&endpoint={id}&message={first}")).await;
     assert!(page.contains("The message is skipped") && !page.contains("Blocked"), "{page}");
     api.wait_attempts("shop", &waiting, 1, WAIT_MAX).await;
+    wait_for_words(&api, "webhooks", "No failing endpoints").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,7 +161,7 @@ async fn after_a_resend_the_console_keeps_its_search_and_shows_the_outcome() {
 
     api.publish("shop", "order.paid", &json!({})).await;
     let page = portal(&api, &token, &format!("/portal/endpoint/{id}/recover"), Some("which=missing")).await;
-    let (state, said) = (after(&page, "hx-get=\""), "The pending messages are on their way");
+    let (state, said) = (after(&page, "hx-get=\""), "still pending need no recovery");
     until(said, WAIT_MAX, async || portal(&api, &token, &state, None).await.contains(said)).await;
 }
 

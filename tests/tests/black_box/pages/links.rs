@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use onceward_tests::{
     client::ApiClient,
-    cluster::TOKEN,
+    config::TOKEN,
     receiver::{Behaviour, Receiver},
 };
 use serde_json::{Value, json};

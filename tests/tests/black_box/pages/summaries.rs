@@ -58,7 +58,8 @@ async fn the_preview_counts_the_switch_from_a_shadow_and_real_refusals_come_firs
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_test_of_a_request_agrees_with_the_gate() {
-    let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().start().await;
+    let builder = Cluster::builder().nodes(1).data_shards(1).with_gates();
+    let cluster = builder.set("http.trusted_proxies", vec!["127.0.0.1"]).start().await;
     let (api, gate, upstream) = (cluster.api(1), &cluster.gates()[0], Receiver::start().await);
     api.put_policy_until_in_force("api", fixed(1_000)).await;
     api.put_policy_until_in_force("tokens", quota(1_000_000, &json!({}))).await;

@@ -38,9 +38,11 @@ async fn only_the_public_half_of_an_ed25519_key_is_shown() {
     let public = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=";
     let pair = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2DXWpgBgrEKt9VL/tPJZAc6DuFy89qmIyWvAhpo9wdRGg==";
     let rotate = "/app/acme/endpoint/one/secret/rotate";
-    let rotated = expect_json(call(&api, "POST", rotate, json!({"key": format!("whsk_{pair}")})).await, 200);
-    assert_eq!(rotated["key"], format!("whpk_{public}"));
-    for wrong in [private.to_owned(), format!("{}AA==", &pair[..84]), "?".to_owned()] {
+    for key in [pair, private] {
+        let rotated = expect_json(call(&api, "POST", rotate, json!({"key": format!("whsk_{key}")})).await, 200);
+        assert_eq!(rotated["key"], format!("whpk_{public}"));
+    }
+    for wrong in [private[..40].to_owned(), format!("{}AA==", &pair[..84]), "?".to_owned()] {
         let answer = call(&api, "POST", rotate, json!({"key": format!("whsk_{wrong}")})).await;
         answer.assert_error(422, "invalid_request");
         assert!(!answer.detail().contains(&private[..20]), "a key is not repeated");

@@ -39,6 +39,8 @@ pub struct PolicyPage<'p> {
     pub refusals: Option<Result<(RefusalTable, bool), Problem>>,
     /// The usage of the key that the user searched for.
     pub meter: Option<Result<UsageMeter, Problem>>,
+    /// That key's ban, if its usage doesn't show it.
+    pub hidden_ban: bans::CustomerBans,
     /// The first assignments of a policy with plans.
     pub assignments: Option<Result<PageBody, Problem>>,
     pub form: &'p Form,
@@ -72,6 +74,7 @@ impl PolicyPage<'_> {
             @for text in &self.warnings { (warning(&in_form_words(text))) }
             @for text in self.meter.iter().flatten().flat_map(|meter| &meter.usage.warnings) { (warning(text)) }
             @if let Some(meter) = &self.meter { (self.render_key_usage(meter.as_ref())) }
+            (self.hidden_ban.card(&policy_path(self.policy.name.as_str(), &[("key", &self.shown.key)])))
             (self.render_last_hour())
             @if let Some(table) = &self.refusals { (refusals::render_most_refused_keys(self.policy, table.as_ref())) }
             div.columns {

@@ -79,5 +79,5 @@ pub fn preview(all: &[MessagePreview]) -> Markup {
         }
     };
     let about = html! { span.quiet { "It tries the " (MESSAGES_SHOWN) " latest messages. Nothing is saved yet." } };
-    html! { div.narrow #preview { div role="status" { (ui::card("Preview", about, list)) } } }
+    html! { div #preview { div role="status" { (ui::card("Preview", about, list)) } } }
 }
