@@ -14,6 +14,9 @@ use crate::{
     signature::VerifyError,
 };
 
+/// The length of Mailgun's tokens.
+const TOKEN_CHARS: usize = 50;
+
 /// The signed values of a body, which borrow from it.
 pub struct BodySignature<'b> {
     body: &'b [u8],
@@ -141,7 +144,11 @@ impl BodySignature<'_> {
             Signed::Adyen(items) => {
                 let varying =
                     items.iter().flat_map(|it| it.event_date.into_iter().chain([it.additional_data.signature]));
-                let rest = self.replaced(varying.map(|value| (value, String::new())).collect());
+                let mut rest = self.replaced(varying.map(|value| (value, String::new())).collect());
+                if let Ok(mut json) = serde_json::from_slice::<serde_json::Value>(&rest) {
+                    json.sort_all_objects();
+                    rest = json.to_string().into_bytes();
+                }
                 let reference = items[0].psp_reference.as_deref().unwrap_or_default();
                 format!("{reference}-{}", hex::encode(&Sha256::hash_parts([&rest[..]])[..16]))
             }
@@ -150,7 +157,7 @@ impl BodySignature<'_> {
         }
     }
 
-    /// Returns the body with empty values in place of those that [`BodySignature::signed_anew`] writes.
+    /// Returns the body with empty values in place of its signatures and their time.
     pub fn cleared(&self) -> Vec<u8> {
         let values = match &self.signed {
             Signed::Adyen(items) => Vec::from_iter(items.iter().map(|item| item.additional_data.signature)),
@@ -165,10 +172,13 @@ impl BodySignature<'_> {
                 (item.additional_data.signature, Encoding::Base64.encode(&key.hmac(item.signed_text().as_bytes())))
             })),
             Signed::Mailgun(given) => {
-                let (timestamp, token) = (now_s.to_string(), text_of(given.token));
+                // Apps ignore a token that they have seen, so each attempt gets its own.
+                let timestamp = now_s.to_string();
+                let token =
+                    hex::encode(Sha256::hash_parts([timestamp.as_bytes(), self.body]))[..TOKEN_CHARS].to_owned();
                 let signature = hex::encode(key.hmac(format!("{timestamp}{token}").as_bytes()));
                 let signatures = given.signatures().map(|value| (value, signature.clone()));
-                signatures.chain([(given.timestamp, timestamp)]).collect()
+                signatures.chain([(given.timestamp, timestamp), (given.token, token)]).collect()
             }
         })
     }

@@ -81,7 +81,7 @@ check("Adyen gets [accepted], and its SDK verifies a payment with the secret's s
   }
   for (const fields of [{ success: "false" }, {}, { reason: "news of the same payment" }, { eventCode: "REFUND", originalReference: "78" }]) {
     assert.deepEqual(await post(payment({ ...fields, eventDate: "1" })), [200, "false", "[accepted]"]);
-    assert.deepEqual(await post(payment({ ...fields, eventDate: "2" }, NEXT)), [200, "true", "[accepted]"]);
+    assert.deepEqual(await post(`${payment({ eventDate: "2", ...fields }, NEXT)} `), [200, "true", "[accepted]"]);
     const { body } = await site.next();
     assert.ok(adyen.validateHMAC(JSON.parse(body).notificationItems[0].NotificationRequestItem, NEXT));
     assert.deepEqual(JSON.parse(body), JSON.parse(payment({ ...fields, eventDate: "1" }, NEXT)));
@@ -109,7 +109,7 @@ check("Mailgun's SDK verifies a fresh signature, none is stored, and a token is 
     assert.deepEqual([await post(body), await post(body), await post(edited)], [[200, "false", ""], [200, "true", ""], [200, "true", ""]]);
     const { signature, "event-data": data } = JSON.parse((await site.next()).body);
     const code = "from mailgun.security import SecurityGuard; print(SecurityGuard.verify_webhook(*a, max_age_seconds=300))";
-    assert.equal(signature.token, JSON.parse(body).signature.token);
+    assert.notEqual(signature.token, JSON.parse(body).signature.token);
     assert.deepEqual([data.id, python(code, SECRET, signature.token, signature.timestamp, signature[field])], [id, "True"]);
   }
   assert.deepEqual((await site.stored()).map(({ eventType, payload }) => [eventType, payload.json.signature.signature]), [["delivered", ""], ["delivered", ""]]);
