@@ -521,14 +521,14 @@ tests:
   # In the silent cluster, a scanner calls more often than the customers.
   - interval: 1m
     input_series:
-      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="fires",outcome="unauthorized"}', values: 0x5 0+100x54 }
-      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="fires",outcome="passed"}', values: 0+100x5 500x54 }
-      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="silent",outcome="unauthorized"}', values: 0+900x60 }
-      - { series: 'onceward_gate_request_duration_seconds_count{onceward_cluster="silent",outcome="passed"}', values: 0+1x60 }
+      - { series: 'onceward_gate_callers_total{onceward_cluster="fires",gate="shop",outcome="unknown"}', values: 0+100x60 }
+      - { series: 'onceward_gate_callers_total{onceward_cluster="fires",gate="other",outcome="known"}', values: 0+100x60 }
+      - { series: 'onceward_gate_callers_total{onceward_cluster="silent",gate="shop",outcome="unknown"}', values: 0+900x60 }
+      - { series: 'onceward_gate_callers_total{onceward_cluster="silent",gate="shop",outcome="known"}', values: 0+1x60 }
     promql_expr_test:
       - expr: >-
-          count(ALERTS{alertname="OncewardGatesRefuseAll",alertstate="firing",onceward_cluster="fires"})
-          unless count(max_over_time(ALERTS{alertname="OncewardGatesRefuseAll",alertstate="firing",onceward_cluster="silent"}[2h]))
+          count(ALERTS{alertname="OncewardGateRefusesAll",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardGateRefusesAll",alertstate="firing",onceward_cluster="silent"}[2h]))
         eval_time: 55m
         exp_samples: *only_fires
 

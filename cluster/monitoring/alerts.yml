@@ -288,14 +288,15 @@ groups:
         annotations:
           summary: "Gates fail {{ $value | humanizePercentage }} of their requests themselves, as when an upstream can't be reached. The console's page Gates shows the routes."
 
-      - alert: OncewardGatesRefuseAll
+      - alert: OncewardGateRefusesAll
         expr: >-
-          sum by (onceward_cluster) (increase(onceward_gate_request_duration_seconds_count{outcome="unauthorized"}[10m]) or 0 * up)
-          * (sum by (onceward_cluster) (increase(onceward_gate_request_duration_seconds_count{outcome=~"passed|replayed|received"}[10m]) or 0 * up) == bool 0) > 300
+          (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="unknown"}[10m]))
+          * (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="known"}[10m]) or 0 * onceward_gate_callers_total) == bool 0)
+          or vector(0)) > 300
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Gates respond with 401 to every request. Unless only scanners call them, look at their issuers, keys and secrets."
+          summary: "The gate {{ $labels.gate }} accepts nobody's credentials. Unless only scanners call it, look at its issuer, its keys and its account."
 
       - alert: OncewardEnvoyCallsFail
         expr: >-

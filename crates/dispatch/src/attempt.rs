@@ -379,10 +379,7 @@ impl DispatchContext {
         if span.is_traced() {
             annotate_span(&span, &outcome);
         }
-        self.failing.record_outcome(&outcome);
-        if delivery.is_ordered && has_failed && is_last {
-            self.failing.record_block(&outcome);
-        }
+        self.failing.record_outcome(&outcome, delivery.is_ordered && is_last);
         // A receiver that asks for a slower pace has been reached.
         let is_reached = verdict == DeliveryVerdict::Succeeded || is_refused;
         if (delivery.tries == 0 || is_reached) && !is_of_inbox {

@@ -68,7 +68,7 @@ pub const FAILURE_SCAN_PAGE: usize = 32;
 pub const FAILURE_SCAN_DELAY: Duration = Duration::from_millis(10);
 /// The most consecutive failures per endpoint that a new leader reads from the stored attempts.
 pub const SCANNED_FAILURES_MAX: usize = 32;
-/// For how long an attempt counts in the metric of reached receivers, for how long a failure does if no success follows it,
+/// For how long an attempt counts in the metric of reached receivers, for how long a failure does in an outage,
 /// and the most receivers that it counts.
 pub const REACH_WINDOW: Duration = Duration::from_mins(10);
 pub const REACH_OUTAGE_MAX: Duration = Duration::from_hours(6);

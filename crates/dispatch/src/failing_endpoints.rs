@@ -48,6 +48,25 @@ pub struct FailingEndpoint {
     pub error: String,
 }
 
+impl FailingEndpoint {
+    fn after(endpoint: EndpointKey, before: Option<&FailingEndpoint>, answer: &ReceiverResponse) -> FailingEndpoint {
+        // A response body is the receiver's data and is not kept. If there was no response, `body` holds our own error
+        // message.
+        let error =
+            if answer.status_code == 0 { answer.body.chars().take(ERROR_CHARS_MAX).collect() } else { String::new() };
+        FailingEndpoint {
+            app: endpoint.app,
+            endpoint: endpoint.endpoint,
+            url: answer.url.clone(),
+            since_wall_ms: before.map_or(answer.started_wall_ms, |before| before.since_wall_ms),
+            last_wall_ms: answer.started_wall_ms,
+            failures: before.map_or(0, |before| before.failures) + 1,
+            status_code: answer.status_code,
+            error,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct FailingEndpoints {
     failing: FailureTable,
@@ -57,18 +76,17 @@ pub(crate) struct FailingEndpoints {
 }
 
 impl FailingEndpoints {
-    pub(crate) fn record_outcome(&self, outcome: &DeliveryOutcome) {
+    /// `blocks` says that later messages wait for this one, and that it gets no further attempt.
+    pub(crate) fn record_outcome(&self, outcome: &DeliveryOutcome, blocks: bool) {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         if outcome.verdict == DeliveryVerdict::Succeeded {
             self.failing.0.lock().remove(&endpoint);
-        } else {
-            self.failing.record(endpoint, &outcome.response);
+            return;
         }
-    }
-
-    /// Records the last attempt of a message that later ones wait for.
-    pub(crate) fn record_block(&self, outcome: &DeliveryOutcome) {
-        self.blocked.record(EndpointKey { app: outcome.app, endpoint: outcome.endpoint }, &outcome.response);
+        let entry = self.failing.record(endpoint, &outcome.response);
+        if blocks {
+            self.blocked.update(endpoint, |_| entry);
+        }
     }
 
     /// Loads the stored failures of one page of endpoints, starting after `after`. Returns the cursor for the next
@@ -89,7 +107,7 @@ impl FailingEndpoints {
             if let Some(message) = webhooks::blocking_messages(rows, *endpoint)?.pop()
                 && let Some((_, answer)) = webhooks::last_response(rows, *endpoint, message)?
             {
-                self.blocked.record(*endpoint, &answer);
+                self.blocked.update(*endpoint, |_| FailingEndpoint::after(*endpoint, None, &answer));
             }
         }
         Ok(page.get(FAILURE_SCAN_PAGE - 1).copied())
@@ -109,28 +127,24 @@ impl FailingEndpoints {
 struct FailureTable(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
 
 impl FailureTable {
-    fn record(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
-        let mut failing = self.0.lock();
-        // A response body is the receiver's data and is not kept. If there was no response, `body` holds our own error
-        // message.
-        let error =
-            if answer.status_code == 0 { answer.body.chars().take(ERROR_CHARS_MAX).collect() } else { String::new() };
-        let before = failing.get(&endpoint);
-        let now = FailingEndpoint {
-            app: endpoint.app,
-            endpoint: endpoint.endpoint,
-            url: answer.url.clone(),
-            since_wall_ms: before.map_or(answer.started_wall_ms, |before| before.since_wall_ms),
-            last_wall_ms: answer.started_wall_ms,
-            failures: before.map_or(0, |before| before.failures) + 1,
-            status_code: answer.status_code,
-            error,
-        };
-        if before.is_none() && failing.len() >= ENDPOINTS_MAX {
-            let oldest = failing.iter().min_by_key(|(_, known)| known.last_wall_ms).map(|(endpoint, _)| *endpoint);
-            oldest.and_then(|oldest| failing.remove(&oldest));
+    /// Adds a failure to the endpoint's consecutive ones, and returns its new entry.
+    fn record(&self, endpoint: EndpointKey, answer: &ReceiverResponse) -> FailingEndpoint {
+        self.update(endpoint, |before| FailingEndpoint::after(endpoint, before, answer))
+    }
+
+    fn update(
+        &self,
+        endpoint: EndpointKey,
+        next: impl FnOnce(Option<&FailingEndpoint>) -> FailingEndpoint,
+    ) -> FailingEndpoint {
+        let mut table = self.0.lock();
+        let entry = next(table.get(&endpoint));
+        if !table.contains_key(&endpoint) && table.len() >= ENDPOINTS_MAX {
+            let oldest = table.iter().min_by_key(|(_, known)| known.last_wall_ms).map(|(endpoint, _)| *endpoint);
+            oldest.and_then(|oldest| table.remove(&oldest));
         }
-        failing.insert(endpoint, now);
+        table.insert(endpoint, entry.clone());
+        entry
     }
 }
 
@@ -166,17 +180,28 @@ mod tests {
     fn endpoint_is_listed_from_its_first_failure_until_a_success() {
         let failing = FailingEndpoints::default();
         let retry = DeliveryVerdict::Retry { after_us: 1 };
-        failing.record_outcome(&outcome(1, 5, 500, retry));
-        failing.record_outcome(&outcome(2, 3, 0, DeliveryVerdict::Exhausted));
-        failing.record_outcome(&outcome(1, 9, 503, retry));
+        failing.record_outcome(&outcome(1, 5, 500, retry), false);
+        failing.record_outcome(&outcome(2, 3, 0, DeliveryVerdict::Exhausted), false);
+        failing.record_outcome(&outcome(1, 9, 503, retry), false);
         let told = |known: &FailingEndpoint| {
             (known.since_wall_ms, known.last_wall_ms, known.failures, known.status_code, known.error.clone())
         };
         let listed: Vec<_> = failing.list().iter().map(told).collect();
         assert_eq!(listed, [(3, 3, 1, 0, "what it said".to_owned()), (5, 9, 2, 503, String::new())]);
-        failing.record_outcome(&outcome(2, 10, 200, DeliveryVerdict::Succeeded));
+        failing.record_outcome(&outcome(2, 10, 200, DeliveryVerdict::Succeeded), false);
         assert_eq!(failing.list().len(), 1);
-        (0..2 * ENDPOINTS_MAX as u64).for_each(|n| failing.record_outcome(&outcome(n + 10, n, 500, retry)));
+        (0..2 * ENDPOINTS_MAX as u64).for_each(|n| failing.record_outcome(&outcome(n + 10, n, 500, retry), false));
         assert_eq!(failing.list().len(), ENDPOINTS_MAX);
+    }
+
+    #[test]
+    fn a_block_stays_listed_after_a_success_with_the_failures_that_led_to_it() {
+        let failing = FailingEndpoints::default();
+        for at in [10, 20] {
+            failing.record_outcome(&outcome(1, at, 500, DeliveryVerdict::Retry { after_us: 1 }), false);
+            failing.record_outcome(&outcome(1, at + 1, 500, DeliveryVerdict::Exhausted), true);
+            failing.record_outcome(&outcome(1, at + 2, 200, DeliveryVerdict::Succeeded), false);
+            assert!(failing.list().iter().map(|it| (it.since_wall_ms, it.failures)).eq([(at, 2)]));
+        }
     }
 }

@@ -118,7 +118,15 @@ impl<'v> RequestContext<'v> {
     /// Identifies the caller, and builds the limit checks for the matched route. `body` is empty if the route doesn't
     /// read it.
     pub async fn plan_checks(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<RequestPlan<'v>, Problem> {
-        self.plan_checks_with_refresh(matched, body, false).await
+        let planned = self.plan_checks_with_refresh(matched, body, false).await;
+        let count =
+            |outcome| self.gateway.services.frontend.metrics.record_gate_caller(self.gate.name.as_str(), outcome);
+        match &planned {
+            Ok(plan) if plan.account.is_some() => count("known"),
+            Err(problem) if problem.code == Code::Unauthorized => count("unknown"),
+            _ => {}
+        }
+        planned
     }
 
     /// Records the shadow limits that the plan left out because their keys couldn't be read.

@@ -45,8 +45,8 @@ pub fn build_registry(stats: &DispatchStats) -> Registry {
     registry.register(
         "receivers",
         "Receivers of the last ten minutes, by their last outcome: reached (2xx or 429), or failed (a message's first \
-         attempt). A failure counts for up to six hours while nothing succeeds. An application's endpoints with one \
-         origin are one receiver",
+         attempt). After ten minutes without a success, failures count until the next one, for up to six hours. \
+         An application's endpoints with one origin are one receiver",
         receivers,
     );
     let counters = [

@@ -74,6 +74,12 @@ struct ShadowLabels {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct GateLabels {
+    gate: String,
+    outcome: &'static str,
+}
+
+#[derive(Debug, Clone, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct InboxLabels {
     inbox: String,
     outcome: &'static str,
@@ -93,6 +99,7 @@ pub struct Metrics {
     completions: Family<OutcomeLabels, Counter>,
     messages: Family<OutcomeLabels, Counter>,
     gates: Family<OutcomeLabels, Histogram>,
+    gate_callers: Family<GateLabels, Counter>,
     gate_costs: Family<OutcomeLabels, Counter>,
     identifications: Family<OutcomeLabels, Counter>,
     received: Family<InboxLabels, Counter>,
@@ -154,6 +161,12 @@ impl Default for Metrics {
             "Time from request headers to response headers at a gate, by outcome: passed, replayed, received, or the \
              error code",
             gates.clone(),
+        );
+        let gate_callers = Family::<GateLabels, Counter>::default();
+        registry.register(
+            "gate_callers",
+            "Requests whose route asks who calls, by gate and outcome: known, or unknown (401)",
+            gate_callers.clone(),
         );
         let gate_costs = Family::<OutcomeLabels, Counter>::default();
         registry.register(
@@ -251,6 +264,7 @@ impl Default for Metrics {
             completions,
             messages,
             gates,
+            gate_callers,
             gate_costs,
             identifications,
             gate_settlements_failed,
@@ -335,6 +349,11 @@ impl Metrics {
     /// Counts whether the upstream has reported the cost of a call through a gate.
     pub fn record_gate_cost(&self, outcome: &'static str) {
         self.gate_costs.get_or_create(&OutcomeLabels { outcome }).inc();
+    }
+
+    /// Counts whether a gate has found the account of a request.
+    pub fn record_gate_caller(&self, gate: &str, outcome: &'static str) {
+        self.gate_callers.get_or_create(&GateLabels { gate: gate.to_owned(), outcome }).inc();
     }
 
     /// Counts a gate's lookup of a caller's credentials.

@@ -26,6 +26,7 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
         replay_keeps_the_upstreams_cors_headers_for_the_same_origin,
         exposed_headers_are_merged,
         forward_auth_does_cors,
+        preflights_and_open_routes_do_not_count_as_known_callers,
     ]
 }
 
@@ -48,6 +49,28 @@ fn expect_preflight_allowed(answer: HttpMessage, origin: &str) -> HttpMessage {
     assert!(answer.lists("access-control-allow-headers", "idempotency-key"), "{answer:?}");
     assert!(!answer.header("access-control-max-age").is_empty(), "{answer:?}");
     answer.expect_header(ALLOW_ORIGIN, origin)
+}
+
+async fn preflights_and_open_routes_do_not_count_as_known_callers(site: &GateCluster) {
+    let routes = [keyed("/pay"), json!({"path": "/health", "exempt": true})];
+    let gate = site.gate("counted", json!({"cors_origins": [SHOP], "routes": routes})).await;
+    let counts = async || {
+        let mut counts = [0, 0];
+        for node in 1..=3 {
+            let metrics = site.cluster.api(node).get("/metrics").await.body;
+            for (count, outcome) in counts.iter_mut().zip(["known", "unknown"]) {
+                let series = format!("onceward_gate_callers_total{{gate=\"counted\",outcome=\"{outcome}\"}} ");
+                *count += metrics.lines().find_map(|it| it.strip_prefix(&series)?.parse::<u64>().ok()).unwrap_or(0);
+            }
+        }
+        counts
+    };
+    gate.send("OPTIONS /pay", &PREFLIGHT, "").await.expect_status(204);
+    gate.send("GET /health", &[], "").await.expect_status(200);
+    gate.send("POST /pay", &[FROM_SHOP], "").await.expect_status(401);
+    assert_eq!(counts().await, [0, 1]);
+    gate.send("POST /pay", &[FROM_SHOP, ANN, &gate.key("k")], "").await.expect_status(200);
+    assert_eq!(counts().await, [1, 1]);
 }
 
 async fn the_gate_does_cors_for_a_listed_origin(site: &GateCluster) {

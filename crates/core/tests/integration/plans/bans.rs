@@ -84,7 +84,7 @@ fn active_bans(shard: &Shard) -> Vec<(u64, bool)> {
 }
 
 #[test]
-fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
+fn a_ban_is_listed_exactly_while_it_refuses_or_a_shadow_hides_it_and_then_leaves_no_row() {
     let spec = PolicySpec { ban_ms: 60_000, ..bucket("10/day", &[]) };
     let by_policy = |shard: &mut Shard| {
         shard.apply(BanCommand { policy: "api".into(), key: "k".into(), cause: BanCause::Refusal }.into());
@@ -102,10 +102,18 @@ fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
         &|shard| shard.policy_of_creation("api", spec.clone(), shard.revision + 1),
     ];
     for story in 0..10_000 {
-        let mut shard = Shard::dated(spec.clone());
+        let (mut shard, mut taken) = (Shard::dated(spec.clone()), Vec::new());
         for digit in [1, 10, 100, 1_000] {
+            taken.push(story / digit % 10);
             steps[story / digit % 10](&mut shard);
-            let refused = shard.peek(1);
+            let [first_edit, to_shadow] = [6, 7];
+            let refused = if taken.iter().rfind(|step| **step >= first_edit) == Some(&to_shadow) {
+                let mut enforced = Shard::dated(spec.clone());
+                taken.iter().chain([&first_edit]).for_each(|step| steps[*step](&mut enforced));
+                enforced.peek(1)
+            } else {
+                shard.peek(1)
+            };
             let left_us =
                 if let BanOrShadowStatus::Banned { left_us } = refused.ban_or_shadow { Some(left_us) } else { None };
             assert_eq!(Vec::from_iter(active_bans(&shard).iter().map(|it| it.0)), Vec::from_iter(left_us), "{story}");

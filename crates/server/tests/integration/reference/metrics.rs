@@ -38,6 +38,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.record_completion("completed");
     metrics.record_publish("published");
     metrics.record_gate_request("passed", Duration::ZERO);
+    metrics.record_gate_caller("shop", "known");
     metrics.record_gate_cost("missing");
     metrics.record_credential_lookup("known");
     metrics.record_inbox_request("shop/hooks", "stored");
