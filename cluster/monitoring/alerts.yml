@@ -291,8 +291,7 @@ groups:
       - alert: OncewardGateRefusesAll
         expr: >-
           (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="unknown"}[10m]))
-          * (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="known"}[10m]) or 0 * onceward_gate_callers_total) == bool 0)
-          or vector(0)) > 300
+          * (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="known"}[10m]) or 0 * onceward_gate_callers_total) == bool 0) or vector(0)) > 300
         for: 5m
         labels: { severity: warning }
         annotations:

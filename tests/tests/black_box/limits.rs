@@ -60,7 +60,7 @@ async fn check_response_and_headers_report_the_buckets_state() {
 async fn ratelimit_header_t_is_the_time_until_the_next_token() {
     let cluster = Cluster::builder().data_shards(1).start().await;
     let t = |answer: &ApiResponse| -> u64 {
-        answer.header("ratelimit").unwrap().rsplit_once(";w=").unwrap().1.parse().unwrap()
+        answer.header("ratelimit").unwrap().split(';').find_map(|it| it.strip_prefix("t=")).unwrap().parse().unwrap()
     };
     let bucket = json!({ "rate": "1/d", "burst": 100, "on_unavailable": "deny", "timeout_ms": 2000 });
     let window =

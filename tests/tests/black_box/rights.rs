@@ -633,12 +633,13 @@ async fn every_call_with_a_wrong_token_counts_as_rejected_also_when_it_is_thrott
     let cluster = builder.set("auth.tokens", toml::Value::try_from(admin).unwrap()).start().await;
     let [stranger, api] = ["a-token-that-has-expired", TOKEN]
         .map(|it| ApiClient::with_token(cluster.api(1).url, it, [127, 0, 0, 1].into()));
+    api.put_policy_until_in_force("api", fixed(1)).await;
     let mut calls = 1;
-    while stranger.check("1/h", "ann").await.status == 401 {
+    while stranger.check("api", "ann").await.status == 401 {
         calls += 1;
     }
-    api.check("1/h", "ann").await.expect_status(200);
-    api.check("1/h", "ann").await.expect_status(429);
+    api.check("api", "ann").await.expect_status(200);
+    api.check("api", "ann").await.expect_status(429);
     let counted = format!("rejected_requests_total{{method=\"POST\",path=\"/v1/limits/check\"}} {calls}\n");
     assert!(api.get("/metrics").await.body.contains(&counted), "{counted}");
 }

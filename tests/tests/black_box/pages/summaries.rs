@@ -67,12 +67,12 @@ async fn the_test_of_a_request_agrees_with_the_gate() {
         { "path": "/login", "limits": [{ "policy": "api", "key": "{body.user}" }, { "policy": "api", "key": "{client}" }] },
         { "path": "/v1/responses", "limits": [{ "policy": "tokens", "key": "{account}", "settle": "openai" }, { "policy": "api", "key": "{client}" }] },
         { "path": "/hooks", "receive": { "provider": "stripe", "secrets": ["whsec_a"] } },
-        { "path": "/**", "limits": [{ "policy": "api", "key": "{account}" }, { "policy": "api", "key": "{client}" }], "idempotency": {} },
+        { "path": "/**", "methods": ["POST"], "limits": [{ "policy": "api", "key": "{account}" }, { "policy": "api", "key": "{client}" }], "idempotency": {} },
     ]);
     let spec = json!({ "upstream": upstream.url(""), "account": "{header.x-user}", "routes": routes });
     api.put_until_in_force("/v1/gates/shop", &spec).await;
     let (key, socket) = (("idempotency-key", "1"), ("upgrade", "websocket"));
-    let cases: [(&str, &[(&str, &str)], &str, u16); 11] = [
+    let cases: [(_, &[_], &str, u16); 12] = [
         ("POST /pay", &[], "{}", 200),
         ("POST /pay", &[("x-user", "bob")], "{}", 400),
         ("POST /pay", &[key, ("idempotency-key", "2")], "{}", 400),
@@ -83,7 +83,8 @@ async fn the_test_of_a_request_agrees_with_the_gate() {
         ("POST /login", &[("content-encoding", "gzip")], "{}", 415),
         ("POST /v1/responses", &[], r#"{"background": true}"#, 400),
         ("GET /v1/responses", &[socket], "", 400),
-        ("GET /hooks", &[], "", 405),
+        ("GET /hooks", &[], "", 404),
+        ("OPTIONS /hooks", &[("origin", "https://a.test"), ("access-control-request-method", "POST")], "", 405),
     ];
     for (request, more, body, status) in cases {
         let (method, path) = request.split_once(' ').unwrap();

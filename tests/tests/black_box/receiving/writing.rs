@@ -19,7 +19,7 @@ async fn invalid_receiving_route_is_rejected_with_a_hint_at_what_is_allowed() {
         (following(&[["a", SECRET]]), "receive.successors[0].successor", "one of the route's secrets"),
         (following(&[["a", "b"], ["a", "c"]]), "receive.successors[1]", "a second successor"),
         (following(&[["a", "b"], ["b", "a"]]), "receive.successors[0]", "lead back"),
-        (receive(json!({ "provider": "strip" })), "receive.provider", "must be one of github, gitlab-token"),
+        (receive(json!({ "provider": "strip" })), "receive.provider", "must be one of adyen, github, gitlab-token"),
         (receive(json!({ "scheme": {} })), "receive", "provider or scheme, and not both"),
         (receive(json!({ "secrets": [] })), "receive.secrets", "1 to 8 entries"),
         (receive(json!({ "secrets": vec!["a"; 9] })), "receive.secrets", "at most 8"),
