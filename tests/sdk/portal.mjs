@@ -57,7 +57,7 @@ async function fromTheLinkToADeliveredExample() {
   await press(button("Send example"));
   await type(page.getByLabel("Event type", { exact: true }), "order");
   await press(button("Send"));
-  await page.getByRole("row", { name: /msg_\w+ order.paid Delivered 200/ }).waitFor();
+  await page.getByRole("row", { name: /msg_\w+ order.paid Test Delivered 200/ }).waitFor();
   assert.deepEqual(received, ['{"order":18}']);
 }
 
