@@ -518,10 +518,11 @@ tests:
         eval_time: 55m
         exp_samples: *only_fires
 
-  # In the silent cluster, a scanner calls more often than the customers.
+  # In the silent cluster, a scanner calls more often than the customers, and once calls an idle gate.
   - interval: 1m
     input_series:
-      - { series: 'onceward_gate_callers_total{onceward_cluster="fires",gate="shop",outcome="unknown"}', values: 0+100x60 }
+      - { series: 'onceward_gate_callers_total{onceward_cluster="fires",gate="shop",outcome="unknown"}', values: 0+5x60 }
+      - { series: 'onceward_gate_callers_total{onceward_cluster="silent",gate="idle",outcome="unknown"}', values: 0x10 400x49 }
       - { series: 'onceward_gate_callers_total{onceward_cluster="fires",gate="other",outcome="known"}', values: 0+100x60 }
       - { series: 'onceward_gate_callers_total{onceward_cluster="silent",gate="shop",outcome="unknown"}', values: 0+900x60 }
       - { series: 'onceward_gate_callers_total{onceward_cluster="silent",gate="shop",outcome="known"}', values: 0+1x60 }

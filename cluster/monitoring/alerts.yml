@@ -291,8 +291,8 @@ groups:
       - alert: OncewardGateRefusesAll
         expr: >-
           (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="unknown"}[10m]))
-          * (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="known"}[10m]) or 0 * onceward_gate_callers_total) == bool 0) or vector(0)) > 300
-        for: 5m
+          * (sum by (onceward_cluster, gate) (increase(onceward_gate_callers_total{outcome="known"}[10m]) or 0 * onceward_gate_callers_total) == bool 0) or vector(0)) > 30
+        for: 15m
         labels: { severity: warning }
         annotations:
           summary: "The gate {{ $labels.gate }} accepts nobody's credentials. Unless only scanners call it, look at its issuer, its keys and its account."

@@ -119,14 +119,14 @@ impl<'v> RequestContext<'v> {
     /// read it.
     pub async fn plan_checks(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<RequestPlan<'v>, Problem> {
         let planned = self.plan_checks_with_refresh(matched, body, false).await;
-        let count =
-            |outcome| self.gateway.services.frontend.metrics.record_gate_caller(self.gate.name.as_str(), outcome);
-        match &planned {
-            Ok(plan) if plan.account.is_some() => count("known"),
-            Err(problem) if problem.code == Code::Unauthorized => count("unknown"),
-            _ => {}
+        if planned.as_ref().is_err_and(|problem| problem.code == Code::Unauthorized) {
+            self.count_caller("unknown");
         }
         planned
+    }
+
+    fn count_caller(&self, outcome: &'static str) {
+        self.gateway.services.frontend.metrics.record_gate_caller(self.gate.name.as_str(), outcome);
     }
 
     /// Records the shadow limits that the plan left out because their keys couldn't be read.
@@ -180,6 +180,9 @@ impl<'v> RequestContext<'v> {
         };
         let problem = match plan(matched) {
             Ok(mut plan) => {
+                if !is_refused && (plan.account.is_some() || parts.claims.is_some()) {
+                    self.count_caller("known");
+                }
                 self.require_client_address(matched, &plan)?;
                 self.gateway.services.unmark_other_addresses(&mut plan.checks);
                 if let Some(early_fields) = &matched.early_fields {

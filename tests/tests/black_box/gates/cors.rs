@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::{
     site::{ANN, Case, GateCluster, cases, keyed, limited, merged},
+    tokens::{Signer, by_token},
     wire::{HttpMessage, LAST_CHUNK, chunk, response, stream_head},
 };
 use crate::fixed;
@@ -71,6 +72,11 @@ async fn preflights_and_open_routes_do_not_count_as_known_callers(site: &GateClu
     assert_eq!(counts().await, [0, 1]);
     gate.send("POST /pay", &[FROM_SHOP, ANN, &gate.key("k")], "").await.expect_status(200);
     assert_eq!(counts().await, [1, 1]);
+    let (signer, routes) = (Signer::new("k"), [limited("/**", "many", "{claim.sub}")]);
+    let by_claim = merged(by_token(json!({"jwks": {"keys": [signer.jwk(json!({}))]}})), json!({"routes": routes}));
+    gate.put(by_claim).await.expect_status(200);
+    gate.send("GET /", &[&signer.bearer()], "").await.expect_status(200);
+    assert_eq!(counts().await, [2, 1], "verified claims need no account");
 }
 
 async fn the_gate_does_cors_for_a_listed_origin(site: &GateCluster) {
