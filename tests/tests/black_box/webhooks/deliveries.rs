@@ -70,7 +70,7 @@ async fn assert_only_event(receiver: &Receiver, path: &str, app: &str, secret: &
 async fn node() -> Cluster {
     let waits = schedule(&[200, 400]);
     let node = cluster().nodes(1).set("webhooks.retry_schedule_ms", waits).set("webhooks.timeout_ms", TIMEOUT_MS);
-    node.start().await
+    node.with_memory_limit().start().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
